@@ -188,7 +188,7 @@ fn ids(history: &history::History) -> Vec<String> {
 #[ignore = "slow"]
 async fn a_flipped_byte_in_a_sealed_segment_is_found_and_named() {
     let (mut cluster, client, table) = begin(1, "rotten", 1).await;
-    let padding: String = "0123456789abcdef".repeat(300 * 64);
+    let padding = sample::random_text(300 << 10);
     let mut count = 0;
     while segments(&cluster.nodes[0].data).len() < 2 {
         let whole = item([("id", s(format!("{count}"))), ("padding", s(padding.as_str()))]);

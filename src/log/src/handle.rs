@@ -75,6 +75,8 @@ pub struct Options {
     pub clock: Clock,
     /// Called after every write.
     pub observer: Option<Observer>,
+    /// How many bytes an entry counts against the limit of a read.
+    pub weigher: fn(&[u8]) -> usize,
     /// Encrypts the entries of all new segments, and decrypts those of old ones.
     pub encryption: Option<Encryption>,
 }
@@ -91,6 +93,7 @@ impl Default for Options {
             writes_pages: true,
             clock: Arc::new(move || now() - start),
             observer: None,
+            weigher: <[u8]>::len,
             encryption: None,
         }
     }

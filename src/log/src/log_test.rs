@@ -607,3 +607,15 @@ fn progress_shows_what_waits_for_the_disk() {
     assert_eq!(log.progress(), Progress { submitted: 2, written: 2 });
     assert_eq!(log.state(GroupId(1)).and_then(|state| state.vote).as_deref(), Some(&b"vote"[..]));
 }
+
+#[test]
+fn a_read_counts_entries_by_their_weight() {
+    for tail_bytes_max in [0, 1 << 20] {
+        let options =
+            Options { tail_bytes_max, writing: Writing::Inline, weigher: |_| 100, ..Options::default() };
+        let log = Log::open(Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
+        let entries = (0..9).map(|index| (Position::new(1, index), Bytes::from_static(b"x")));
+        log.append(GroupId(1), entries.collect(), Box::new(drop));
+        assert_eq!(log.read(GroupId(1), 0, 9, 350).expect("it is read").len(), 3);
+    }
+}

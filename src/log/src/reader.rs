@@ -118,7 +118,7 @@ impl Reading<'_> {
         if self.next >= tail_first {
             while self.next < end
                 && let Some((position, bytes)) = group.tail.get(self.next)
-                && self.take(*position, bytes.len(), || bytes.clone())
+                && self.take(*position, bytes.clone())
             {}
             return Ok(None);
         }
@@ -132,14 +132,15 @@ impl Reading<'_> {
     }
 
     /// Adds an entry; false if there is no more room for it.
-    fn take(&mut self, position: Position, length: usize, bytes: impl FnOnce() -> Bytes) -> bool {
+    fn take(&mut self, position: Position, bytes: Bytes) -> bool {
         assert_eq!(position.index, self.next, "entries are read without a gap");
+        let length = (self.shared.options.weigher)(&bytes);
         if length > self.left && !self.entries.is_empty() {
             return false;
         }
         self.left = self.left.saturating_sub(length);
         self.next += 1;
-        self.entries.push((position, bytes()));
+        self.entries.push((position, bytes));
         true
     }
 
@@ -203,7 +204,7 @@ impl Reading<'_> {
             let index = head.index + u64::from(ordinal);
             if room && index >= self.next && index < end {
                 let position = Position::new(head.term, index);
-                room = self.take(position, range.len(), || bytes.slice(range.clone()));
+                room = self.take(position, bytes.slice(range));
             }
         });
         match ranges {

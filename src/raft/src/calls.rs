@@ -49,7 +49,7 @@ pub(super) fn read_recent_calls(
         let entries = log.read(group, from, end, usize::MAX).map_err(io::Error::other)?;
         let first = entries.iter().find_map(|(_, entry)| entry::time_of(entry));
         since_ms = first.unwrap_or(since_ms).min(since_ms);
-        bytes += entries.iter().map(|(_, entry)| entry.len()).sum::<usize>();
+        bytes += entries.iter().map(|(_, entry)| entry::uncompressed_len(entry)).sum::<usize>();
         recent.push(entries);
     }
     let first = state.birth.map_or(0, |birth| birth.index + 1);

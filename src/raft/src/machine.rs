@@ -13,6 +13,7 @@ use watertable_core::model::{
     HashRange,
     id::{GroupId, NodeId, Position},
 };
+use watertable_core::partition::entry::uncompressed_len;
 
 use super::{
     snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
@@ -160,7 +161,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
                 synced.map_err(|_| io::Error::other("the log was closed"))?;
             }
             if let EntryPayload::Normal(Proposal(bytes)) = &entry.payload {
-                batch_bytes += bytes.len();
+                batch_bytes += uncompressed_len(bytes);
             }
             let response = self.machine.apply(at, Payload::of(entry.payload))?;
             responses.extend(responder.map(|responder| (responder, response)));

@@ -43,5 +43,5 @@ pub fn entry(bytes: &[u8]) {
         let Ok(change) = change else { return };
         encoder.push(&change);
     }
-    assert_eq!(encoder.finish(), bytes);
+    assert_eq!(Ok(encoder.finish()), entry::decompress(bytes));
 }

@@ -79,3 +79,11 @@ pub fn noise(seed: u64) -> u64 {
     value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     value ^ (value >> 31)
 }
+
+/// Letters that do not compress, so that they take their size in the log and the store.
+pub fn random_text(length: usize) -> String {
+    static POOL: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+        (0..400_000).map(|at| char::from(b'a' + (noise(at) % 26) as u8)).collect()
+    });
+    POOL[..length].to_owned()
+}

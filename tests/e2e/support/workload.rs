@@ -184,7 +184,7 @@ impl Writer {
         };
         let mut whole = item([("id", s(id)), ("value", s(value))]);
         if self.padding > 0 {
-            whole.insert(name("padding"), s("p".repeat(self.padding)));
+            whole.insert(name("padding"), s(super::sample::random_text(self.padding)));
         }
         if fresh {
             let options = WriteOptions {

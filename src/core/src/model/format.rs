@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = UNDO;
+pub const NEWEST: u8 = COMPRESSION;
+/// The first format with compressed log entries.
+pub const COMPRESSION: u8 = 16;
 /// The first format with searches of streams, and conditions on whole items.
 pub const UNDO: u8 = 15;
 /// The first format with resolved times, exclusive members of consumers, and triggers' headers and plain records.

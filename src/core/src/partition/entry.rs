@@ -4,7 +4,7 @@
 //!
 //! | bytes | field | |
 //! |---|---|---|
-//! | 1 | kind | 1 changes, 4 control (2 in version 0.1), 6 changes of an index, 8 changes and [`SideEffects`] |
+//! | 1 | kind | 1 changes, 4 control (2 in version 0.1), 6 changes of an index, 8 changes and [`SideEffects`], 10 [compressed](compress) |
 //! | 8 | term | the term it was evaluated in |
 //! | 8 | now | leader's clock, ms since 1970, never less than in the entry before |
 //! | rest | body | changes one after another, or a [`Control`] (`model::format`; in 0.1 postcard) |
@@ -25,9 +25,12 @@
 //! | 4 + n | old image | if flag 2: encoded item |
 //! | 4 + n | stored item | if flag 4: version (8 bytes), then encoded item; put into the item store as it is |
 
+mod compression;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+pub use self::compression::{compress, decompress, is_compressed, uncompressed_len};
 use super::{Checkpoint, Indexes, ReaderId, Recount};
 use crate::model::{
     Corrupt, StreamViewType, format, format1,
@@ -40,6 +43,7 @@ const KIND_OLD_CONTROL: u8 = 2;
 const KIND_CONTROL: u8 = 4;
 const KIND_INDEX_CHANGES: u8 = 6;
 const KIND_TRANSACTIONS: u8 = 8;
+const KIND_COMPRESSED: u8 = 10;
 const HEADER: usize = 17;
 
 const EXISTED: u8 = 1;
@@ -414,7 +418,14 @@ fn header(bytes: &mut BytesMut, kind: u8, term: u64, now_ms: u64) {
 
 /// The time stamp of an encoded entry, without decoding the rest; absent if it is not an entry of a partition.
 pub fn time_of(bytes: &[u8]) -> Option<u64> {
-    let kinds = [KIND_CHANGES, KIND_CONTROL, KIND_OLD_CONTROL, KIND_INDEX_CHANGES, KIND_TRANSACTIONS];
+    let kinds = [
+        KIND_CHANGES,
+        KIND_CONTROL,
+        KIND_OLD_CONTROL,
+        KIND_INDEX_CHANGES,
+        KIND_TRANSACTIONS,
+        KIND_COMPRESSED,
+    ];
     if !kinds.contains(bytes.first()?) {
         return None;
     }
@@ -425,7 +436,7 @@ impl Entry {
     /// Decodes an entry. The changes are checked as they are iterated.
     pub fn decode(bytes: Bytes) -> Result<Self, Corrupt> {
         let corrupt = |what| Corrupt { what, offset: 0 };
-        let mut rest = bytes;
+        let mut rest = decompress(bytes)?;
         if rest.len() < HEADER {
             return Err(corrupt("an entry shorter than its header"));
         }
@@ -561,7 +572,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0u8..10) {
+        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0u8..12) {
             let mut bytes = bytes;
             bytes.insert(0, kind);
             if let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(bytes.into()) {

@@ -167,6 +167,8 @@ impl Source for LocalLog<'_> {
 }
 
 fn with_changes(index: u64, payload: Bytes) -> Option<ChangeEntry> {
+    // A chunk is compressed as a whole, and its size limits the memory of its readers.
+    let payload = entry::decompress(payload.clone()).unwrap_or(payload);
     let has_changes =
         |entry: Entry| matches!(entry.body, Body::Changes(changes) if changes.clone().next().is_some());
     // One that does not decode is kept: a restore then fails, and does not skip it.

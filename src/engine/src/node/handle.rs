@@ -37,6 +37,7 @@ use super::{
     planning::Planning,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
+    shards::entry_cache::EntryCache,
     shards::{
         follow::{IndexFeeds, ServedReaders},
         unlisted::UnlistedRollovers,
@@ -88,6 +89,7 @@ pub(super) struct Shared {
     pub http: HttpClient,
     pub readers: ServedReaders,
     pub index_feeds: Arc<IndexFeeds>,
+    pub entry_cache: EntryCache,
     pub granter: TurnGranter,
     pub tokens: RecentTokens,
     pub leader_hints: LeaderHints,

@@ -2,6 +2,8 @@
 
 pub(super) mod copy;
 pub(super) mod coverage;
+pub(super) mod entry_cache;
+mod flushes;
 pub(super) mod follow;
 pub(super) mod offload;
 pub(super) mod reader;

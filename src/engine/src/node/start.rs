@@ -223,6 +223,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         expressions: expression::Cache::new(EXPRESSIONS_MAX, EXPRESSIONS_BYTES_MAX),
         readers: Default::default(),
         index_feeds: Default::default(),
+        entry_cache: Default::default(),
         granter: Default::default(),
         tokens: Default::default(),
         leader_hints: Default::default(),
@@ -309,6 +310,7 @@ fn open_log(
         writing: environment.writing.clone(),
         observer: Some(Arc::new(move |batch| metrics.record_log_write(batch))),
         encryption: environment.encryption.clone(),
+        weigher: watertable_core::partition::entry::uncompressed_len,
         ..log::Options::default()
     };
     Ok(Log::open(environment.files.clone(), settings.data.join("log"), options)?)

@@ -114,6 +114,7 @@ impl PartitionRequest for IndexFeedBatch {
     const IS_READ: bool = false;
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Option<IndexFeedPosition>, Error> {
+        node.prefetch(replica.table, || self.entries.iter().map(|(key, _)| key.clone()).collect()).await;
         node.accept_feed(replica, self).await
     }
 }
@@ -215,17 +216,19 @@ impl Node {
                     items_max: request.records_max,
                     bytes_max: request.bytes_max.saturating_sub(bytes),
                 };
-                let (appended, next) =
-                    match append_changes(index, ordinal, payload, limits, &mut page.changes) {
-                        Err(_) if !page.changes.is_empty() => {
-                            let last = page.changes.last().filter(|last| last.index == index);
-                            let after =
-                                last.map(|last| Cursor { index: last.index, ordinal: last.ordinal }.next());
-                            cursor = after.unwrap_or(cursor);
-                            break 'page;
-                        }
-                        appended => appended?,
-                    };
+                let payload = self.shared.entry_cache.decompress(payload).map_err(corrupt);
+                let (appended, next) = match payload
+                    .and_then(|it| append_changes(index, ordinal, it, limits, &mut page.changes))
+                {
+                    Err(_) if !page.changes.is_empty() => {
+                        let last = page.changes.last().filter(|last| last.index == index);
+                        let after =
+                            last.map(|last| Cursor { index: last.index, ordinal: last.ordinal }.next());
+                        cursor = after.unwrap_or(cursor);
+                        break 'page;
+                    }
+                    appended => appended?,
+                };
                 bytes += appended;
                 cursor = next;
                 if cursor.index == index {
@@ -269,7 +272,7 @@ impl Node {
             if entry::time_of(&payload).is_none() {
                 return Ok((at.index, Vec::new())); // one of Raft's own entries
             }
-            match Entry::decode(payload).map_err(corrupt)?.body {
+            match self.shared.entry_cache.decompress(payload).and_then(Entry::decode).map_err(corrupt)?.body {
                 Body::Changes(changes) => Ok((at.index, changes.collect::<Result<_, _>>().map_err(corrupt)?)),
                 Body::IndexChanges(..) | Body::Control(_) => Ok((at.index, Vec::new())),
             }
