@@ -59,6 +59,11 @@ fn add(counter: &AtomicU64, count: usize) {
 }
 
 impl Metrics {
+    /// The bytes written to the log since the node started.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log_bytes.load(Ordering::Relaxed)
+    }
+
     pub(super) fn record_write(&self, elapsed: Duration, result: &Result<ItemWriteOutput, Error>) {
         match result {
             Ok(_) => self.writes.record(elapsed),

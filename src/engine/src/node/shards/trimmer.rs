@@ -3,7 +3,7 @@
 //! A log without a stream is kept only for replicas that fall behind for a moment, and for repeated calls
 //! ([`NO_STREAM_RETENTION_MS`]). A log with a stream is kept for the table's retention, and a little longer if the table has
 //! triggers, which may have to give up records. The horizon is replicated, so all replicas agree on it. A node cuts its
-//! log at the horizon or at the last entry its item store has flushed, whichever is lower.
+//! log at the horizon once its item store has flushed that (`flushes`).
 //!
 //! Readers that must not lose records hold the horizon back ([`HOLDS`]). The log of a stream that reaches back into the
 //! archive is cut without moving the horizon (`offload`). The child of a split is trimmed only after its parent, so that
@@ -38,6 +38,7 @@ use watertable_log::Log;
 use watertable_raft::{PartitionState, Status};
 
 use super::{
+    flushes::{Cut, Flushes},
     offload::{self, offload},
     reader::time_of,
 };
@@ -91,6 +92,7 @@ pub(crate) async fn run(node: Node) {
     let mut checks = Checks::default();
     let mut ahead: BTreeMap<GroupId, LogSamples> = BTreeMap::new();
     let mut followers = Followers::default();
+    let mut flushes = Flushes::default();
     let mut warned = false;
     loop {
         tokio::time::sleep(TICK).await;
@@ -138,7 +140,7 @@ pub(crate) async fn run(node: Node) {
         let moved = futures::stream::iter(moves)
             .for_each_concurrent(MOVES_MAX, |(replica, old)| move_horizon(&node, replica, old, &check));
         moved.await;
-        cut(&node, &mut followers).await;
+        cut(&node, &mut followers, &mut flushes).await;
         cut_catalog(&node).await;
     }
 }
@@ -455,7 +457,7 @@ fn last_change(
 }
 
 /// On every replica: cuts the log at the trim horizon.
-async fn cut(node: &Node, followers: &mut Followers) {
+async fn cut(node: &Node, followers: &mut Followers, flushes: &mut Flushes) {
     let cuts: Vec<_> = node
         .replicas()
         .into_iter()
@@ -476,19 +478,14 @@ async fn cut(node: &Node, followers: &mut Followers) {
                 followers.slowest(replica.group.id(), &replica.group.status(), is_alive)
             };
             let target = trimmed.min(applied).min(slowest);
-            (!is_held && floor.is_none_or(|floor| floor.index < target)).then_some((replica, target))
+            (!is_held && floor.is_none_or(|floor| floor.index < target)).then(|| Cut {
+                retention: Duration::from_millis(log_retention_ms(node, &replica)),
+                replica,
+                index: target,
+            })
         })
         .collect();
-    if cuts.is_empty() {
-        return;
-    }
-    let items = node.shared.items.clone();
-    match node.shared.environment.blocking(move || items.flush()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => return tracing::warn!(%error, "items were not flushed: logs are kept"),
-        Err(error) => return tracing::warn!(%error, "items were not flushed: logs are kept"),
-    }
-    for (replica, index) in cuts {
+    for Cut { replica, index, .. } in flushes.permit(node, cuts).await {
         let group = replica.group.id();
         match node.shared.log.term_of(group, index) {
             Ok(Some(term)) => {
