@@ -29,6 +29,7 @@ mod expiry;
 mod fixtures;
 mod groups;
 mod handover;
+mod learners;
 mod leaving;
 mod locks;
 mod moves;

@@ -75,6 +75,8 @@ pub(super) enum TransferReason {
 
 /// Decides a group's actions, and holds what that needs to remember between checks.
 pub(super) struct GroupTracker {
+    /// Since when learners have waited for the first cut of the log.
+    pub(super) cut_awaited_since: Option<Instant>,
     last_index: Option<u64>,
     /// Since when the group has been awake without work.
     idle_since: Option<Instant>,
@@ -89,6 +91,7 @@ pub(super) struct GroupTracker {
 impl GroupTracker {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
+            cut_awaited_since: None,
             last_index: None,
             idle_since: None,
             busy_checks: 0,

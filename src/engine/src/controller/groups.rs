@@ -17,6 +17,7 @@ use watertable_wire::rpc::wire::peer::{Quiet, message::Body};
 use super::{
     actions::{Action, GroupTracker, GroupView, TransferReason},
     handover::Impairments,
+    learners,
     voters::MembershipChange,
 };
 use crate::node::{Node, Replica};
@@ -230,6 +231,11 @@ impl GroupController {
     ) {
         let group = replica.group.id();
         match action {
+            Action::ChangeMembership(MembershipChange::AddLearners(_)) if self.awaits_cut(node, replica) => {
+                if let Some(replica) = node.running_replica(group) {
+                    self.request(node, group, learners::trim_first_entry(replica));
+                }
+            }
             Action::ChangeMembership(change) => change_membership(&replica.group, change).await,
             Action::TransferLeader { to, reason } => {
                 tracing::info!(group = group.0, to = to.0, ?reason, "transferring leadership");
@@ -260,7 +266,14 @@ impl GroupController {
         }
     }
 
-    /// Starts a request to the catalog, unless the last one for this group is still under way.
+    /// Whether the new learners of a group wait, to get a snapshot.
+    fn awaits_cut(&mut self, node: &Node, replica: &Replica) -> bool {
+        let Some(tracker) = self.trackers.get_mut(&replica.group.id()) else { return false };
+        learners::needs_trim(node, replica)
+            && tracker.cut_awaited_since.get_or_insert_with(Instant::now).elapsed() < learners::CUT_TIMEOUT
+    }
+
+    /// Starts a request, unless the last one for this group is still under way.
     fn request(&mut self, node: &Node, group: GroupId, request: impl Future<Output = ()> + Send + 'static) {
         self.requests.retain(|_, alive| alive.strong_count() > 0);
         if let Entry::Vacant(entry) = self.requests.entry(group) {

@@ -148,7 +148,9 @@ impl OfflineReplica {
         if are_items_ahead(group, &state, &self.log)? {
             return Ok(Some(self.now_ms));
         }
-        let Some(floor) = self.log.state(group).and_then(|state| state.floor) else { return Ok(None) };
+        let floor = self.log.state(group).and_then(|state| state.floor);
+        // The first entry holds only the first members.
+        let Some(floor) = floor.filter(|floor| floor.index > 0) else { return Ok(None) };
         let oldest = self.log.read(group, floor.index + 1, u64::MAX, READ_BYTES).map_err(io::Error::other)?;
         Ok(Some(oldest.iter().find_map(|(_, payload)| entry::time_of(payload)).unwrap_or(self.now_ms)))
     }
