@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::FutureExt;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -50,7 +51,7 @@ const IN_FLIGHT_MAX: usize = 1024;
 const QUEUE_AGE_MAX: Duration = Duration::from_secs(1);
 /// A request that had to wait begins only if its caller waits this much longer: otherwise it might end as unknown.
 const SERVICE_TIME: Duration = Duration::from_millis(500);
-/// Reads of items that may wait for the disk at once. Each takes a thread.
+/// Reads of items that may wait for the disk at once, and as many prefetches. Each takes a thread.
 const COLD_READS_MAX: usize = 32;
 /// How long a write waits for its item. After that it is queued, where overload and a disk that hangs are noticed.
 const PREFETCH_TIMEOUT: Duration = Duration::from_millis(100);
@@ -65,6 +66,7 @@ pub struct AdmissionControl {
     undos: Arc<Semaphore>,
     pages: PageQueue,
     cold_reads: PageQueue,
+    prefetches: PageQueue,
     large_batches: PageQueue,
     in_flight: InFlightLimit,
 }
@@ -87,6 +89,7 @@ impl AdmissionControl {
             compressions: Semaphore::new(at_once).into(),
             pages: PageQueue::new(at_once),
             cold_reads: PageQueue::new(COLD_READS_MAX),
+            prefetches: PageQueue::new(COLD_READS_MAX),
             large_batches: PageQueue::with_spare_turn(at_once + 1),
             in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
         }
@@ -223,16 +226,17 @@ impl Node {
         Box::pin(self.read_in_turn(&self.shared.admission.cold_reads, table, read)).await
     }
 
-    /// While reads wait for the disk: brings the items of writes into the cache, side by side. A partition evaluates its writes
+    /// While reads wait for the disk: brings items into the cache, side by side. A partition evaluates its writes
     /// one after another, and would wait for each. It reads them again, so nothing is stale, and it meets any error itself.
     /// Returns how long that took, which says nothing of the partition's load.
-    pub(super) async fn prefetch(&self, table: TableId, writes: &[Write]) -> Duration {
+    pub(super) async fn prefetch(&self, table: TableId, keys: impl FnOnce() -> Vec<Bytes>) -> Duration {
         if !self.shared.items.is_cold() {
             return Duration::ZERO;
         }
         let started = Instant::now();
-        let keys = writes.iter().map(|write| write.key.clone());
-        let reads = keys.map(|key| self.read_short(table, move |items| drop(items.get(&key))));
+        let queue = &self.shared.admission.prefetches;
+        let reads =
+            keys().into_iter().map(|key| self.read_in_turn(queue, table, move |items| drop(items.get(&key))));
         let reads = Box::pin(tokio::time::timeout(PREFETCH_TIMEOUT, futures::future::join_all(reads)));
         let _ = reads.await;
         started.elapsed()

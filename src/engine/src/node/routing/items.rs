@@ -107,7 +107,7 @@ impl PartitionRequest for WriteItems {
     ) -> Result<Vec<Result<ItemWriteOutput, Error>>, Error> {
         node.ensure_leader(replica)?;
         let Self(writes) = self;
-        node.prefetch(replica.table, &writes).await;
+        node.prefetch(replica.table, || writes.iter().map(|write| write.key.clone()).collect()).await;
         let arrived = Instant::now();
         let queued: Vec<_> = writes.into_iter().map(|write| replica.write(write, arrived)).collect();
         let results = queued.into_iter().map(|queued| async { queued?.await.unwrap_or(Err(Error::Unknown)) });
@@ -348,7 +348,7 @@ impl Node {
                 self.forward(group, ReadFrom::Leader, WriteItems(vec![write]), deadline).await?;
             return results.pop().unwrap_or(Err(Error::Unknown));
         };
-        let arrived = arrived + self.prefetch(replica.table, std::slice::from_ref(&write)).await;
+        let arrived = arrived + self.prefetch(replica.table, || vec![write.key.clone()]).await;
         // Once the write is queued, only its result says whether it happened.
         let mut queued = replica.write(write, arrived)?;
         loop {

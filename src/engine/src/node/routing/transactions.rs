@@ -238,6 +238,7 @@ impl PartitionRequest for TransactionStep {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<StepResult, Error> {
         node.ensure_leader(replica)?;
         replica.ensure_in_range(self.keys())?;
+        node.prefetch(replica.table, || self.writes().iter().map(|write| write.key.clone()).collect()).await;
         replica.execute_step(self).await
     }
 }
@@ -245,6 +246,7 @@ impl PartitionRequest for TransactionStep {
 impl PartitionRequest for GetAtomically {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Self::Response, Error> {
         let Self(keys) = self;
+        node.prefetch(replica.table, || keys.clone()).await;
         node.ensure_readable(replica, true).await?;
         let index = replica.applied_index();
         let read = async {
