@@ -30,7 +30,7 @@ use tokio::{
 use watertable_core::{
     catalog::{Catalog, LeaderReport},
     model::{
-        HashRange,
+        HashRange, format,
         id::{NodeId, Position, TableId},
     },
     partition::{Checkpoints, Control, IndexState, Overlay, backfill_expiry, entry, table_range},
@@ -49,6 +49,10 @@ use self::{
     throttle::{EntryTimes, Limits, SLOW_ENTRY},
 };
 use super::{Error, Metrics, shards::follow::IndexFeeds};
+
+/// The responses to an entry are sent in parts of at least so many, and in at most so many parts.
+const RESPONSES_PER_PART: usize = 16;
+const RESPONSE_PARTS_MAX: usize = 8;
 
 /// What the loop needs from the node.
 pub(super) struct Context {
@@ -445,11 +449,15 @@ impl ReplicaLoop {
 
     /// Sends responses. The state that they are based on must be committed.
     fn respond(&mut self, responses: Vec<PendingResponse>) {
-        for response in responses {
-            if let PendingResponse::Write { result, call: Some(call), is_logged: false, .. } = &response {
+        for response in &responses {
+            if let PendingResponse::Write { result, call: Some(call), is_logged: false, .. } = response {
                 self.dedup.record(*call, result);
             }
-            response.send();
+        }
+        if responses.len() <= RESPONSES_PER_PART {
+            responses.into_iter().for_each(PendingResponse::send);
+        } else {
+            self.context.tasks.spawn("respond", send_in_parts(responses));
         }
     }
 
@@ -498,6 +506,8 @@ impl ReplicaLoop {
         let batch = self.queue.on_proposed(responses.len());
         self.group.set_steady(batch.is_steady);
         self.overlay.propose();
+        let compresses = self.context.catalog.borrow().format >= format::COMPRESSION;
+        let entry = if compresses { entry::compress(entry) } else { entry };
         let proposed = Instant::now();
         match self.group.propose(term, entry).await {
             Ok(proposal) => {
@@ -568,6 +578,18 @@ impl ReplicaLoop {
             indexes.expiry.ok_or_else(|| Error::Unavailable("time to live has been disabled".to_owned()))?;
         backfill_expiry(&*self.context.items, table_range(self.table, self.range), &expiry, surveyed)
             .map_err(|error| Error::internal("could not read items", &error))
+    }
+}
+
+/// Lets the connections write after each part, so that clients work on the first responses while this node encodes the others.
+/// With all in one write, each would be idle while the other works.
+async fn send_in_parts(responses: Vec<PendingResponse>) {
+    let part = RESPONSES_PER_PART.max(responses.len().div_ceil(RESPONSE_PARTS_MAX));
+    for (count, response) in (1..).zip(responses) {
+        response.send();
+        if count % part == 0 {
+            tokio::task::yield_now().await;
+        }
     }
 }
 
