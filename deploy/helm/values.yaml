@@ -14,6 +14,9 @@ storage:
 resources:
   requests: { cpu: 500m, memory: 1Gi }
 
+# Memory for cached items, MiB. 0: it follows the pod's memory limit, or else the whole machine's memory.
+cacheMib: 128
+
 # A Secret with WATERTABLE_CLUSTER_SECRET (at least 32 characters) and WATERTABLE_ACCESS_KEY (ID:SECRET). All its entries
 # become variables: WATERTABLE_ENCRYPTION_KEY=env:MASTER_KEY and MASTER_KEY turn on encryption at rest.
 # Empty: the chart makes one. Tools that only render charts, such as Argo CD, would make a new one each time: name your own.

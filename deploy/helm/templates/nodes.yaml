@@ -52,6 +52,9 @@ spec:
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- if .Values.cacheMib }}
+            - { name: WATERTABLE_CACHE_MIB, value: {{ .Values.cacheMib | int | quote }} }
+            {{- end }}
           envFrom:
             - secretRef: { name: {{ .Values.existingSecret | default .Release.Name }} }
           ports: [{ name: api, containerPort: 8000 }]

@@ -29,8 +29,8 @@ pub struct Config {
     pub zone: String,
     /// The storage engine for items: fjall, redb, sled or memory. If absent: fjall, or redb if they are encrypted.
     pub engine: Option<String>,
-    /// Memory for cached items, MiB.
-    pub cache_mib: u64,
+    /// Memory for cached items, MiB; absent: what suits the machine.
+    pub cache_mib: Option<u64>,
     /// Memory for recent log entries, which followers and stream readers read, MiB.
     pub tail_mib: usize,
     /// Threads for requests and Raft. If absent: one less than there are cores, but at least one.
@@ -105,7 +105,7 @@ impl Default for Config {
             join: Vec::new(),
             zone: String::new(),
             engine: None,
-            cache_mib: 128,
+            cache_mib: None,
             tail_mib: 128,
             threads: None,
             partitions: 1,
@@ -162,6 +162,11 @@ pub enum Error {
 }
 
 impl Config {
+    /// Memory for cached items.
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache_mib.map_or_else(watertable_runtime::default_cache_bytes, |mib| mib << 20)
+    }
+
     /// Reads a configuration file.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = std::fs::read_to_string(path)

@@ -65,15 +65,27 @@ pub(super) fn memory_limit() -> Option<u64> {
 
 /// The lowest limit of the control group that `membership` names, and of those above it.
 fn limit_of(membership: &str, root: &Path) -> Option<u64> {
-    let group = membership.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let limit =
-        |group: &Path| fs::read_to_string(root.join(group).join("memory.max")).ok()?.trim().parse().ok();
-    Path::new(group).ancestors().filter_map(limit).min()
+    let version_1 = membership.lines().find_map(|line| Some(line.split_once(":memory:/")?.1));
+    let version_2 = membership.lines().find_map(|line| line.strip_prefix("0::/"));
+    let file = |group: &Path| match version_1 {
+        Some(_) => root.join("memory").join(group).join("memory.limit_in_bytes"),
+        None => root.join(group).join("memory.max"),
+    };
+    let limit = |group: &Path| fs::read_to_string(file(group)).ok()?.trim().parse().ok();
+    Path::new(version_1.or(version_2).unwrap_or_default()).ancestors().filter_map(limit).min()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_has_its_limit_in_version_1_too() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("memory")).unwrap();
+        fs::write(root.path().join("memory/memory.limit_in_bytes"), "7000\n").unwrap();
+        assert_eq!(limit_of("5:cpu,cpuacct:/docker/a\n4:memory:/docker/a\n0::/\n", root.path()), Some(7000));
+    }
 
     #[test]
     fn a_service_has_the_lowest_limit_above_it() {

@@ -252,7 +252,7 @@ fn config(data: &Path, listen: &str, join: Vec<String>) -> Config {
         listen: listen.to_owned(),
         data: data.to_owned(),
         join,
-        cache_mib: 16,
+        cache_mib: Some(16),
         tail_mib: 16,
         ..Config::default()
     }

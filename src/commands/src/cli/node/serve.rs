@@ -125,6 +125,9 @@ pub(crate) struct Arguments {
     /// The most that this node copies for moves of replicas, MiB a second [default: 64].
     #[arg(long, value_name = "MIB")]
     move_rate_mib: Option<NonZero<u32>>,
+    /// Memory for cached items, MiB [default: by the memory of the machine or container].
+    #[arg(long, value_name = "MIB", env = "WATERTABLE_CACHE_MIB")]
+    cache_mib: Option<NonZero<u32>>,
     /// Endpoint for functions given by an AWS name or ARN.
     ///
     /// AWS Lambda's API of event source mappings uses such names.
@@ -211,6 +214,7 @@ impl Arguments {
         config.shard_rollover = self.shard_rollover.unwrap_or(config.shard_rollover);
         config.replace_after = self.replace_after.unwrap_or(config.replace_after);
         config.move_rate_mib = self.move_rate_mib.unwrap_or(config.move_rate_mib);
+        config.cache_mib = self.cache_mib.map(|mib| mib.get().into()).or(config.cache_mib);
         config.log = self.log.unwrap_or(config.log);
         config.advertise = self.advertise.or(config.advertise).map(with_port);
         config.engine = self.engine.or(config.engine);
@@ -320,7 +324,7 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
 /// that ends with the process.
 pub(crate) async fn start_temporary(data: &Path, store: Store, keys: ArchiveKeys) -> Result<Node, Error> {
     let config = Config { listen: "127.0.0.1:0".to_owned(), data: data.to_owned(), ..Config::default() };
-    let environment = Environment::production(None, config.cache_mib << 20);
+    let environment = Environment::production(None, config.cache_bytes());
     let digits: String = (0..4).map(|_| format!("{:016x}", (environment.random)())).collect();
     let master_keys = (keys.current.is_some() || keys.former.iter().any(Option::is_some))
         .then(|| MasterKeys { current: digits.parse().expect("64 digits"), former: None, envelope: None });
@@ -402,7 +406,7 @@ async fn environment_of(
         };
     }
     let engine: Option<Engine> = config.engine.as_deref().map(str::parse).transpose().map_err(invalid)?;
-    let environment = Environment::production(engine, config.cache_mib << 20);
+    let environment = Environment::production(engine, config.cache_bytes());
     let former = config.former_encryption_key.as_ref();
     let keys = match (&config.encryption_key, engine) {
         (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
