@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Size of each item's value, without its 17-byte key, 20 to 400000 bytes.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(20..=400_000))]
     pub item_bytes: u32,
+    /// What the items look like.
+    #[arg(long, value_enum, default_value_t)]
+    pub items: Items,
     /// Number of different keys, 1 to 50000000.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=50_000_000))]
     pub keys: u32,
@@ -102,6 +105,26 @@ impl Protocol {
         match self {
             Self::Grpc => "grpc",
             Self::DynamoDb => "dynamodb",
+        }
+    }
+}
+
+/// What the items look like.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Items {
+    /// One random text, which does not compress. An update replaces it.
+    #[default]
+    Random,
+    /// Invented orders, with as many lines as come closest to --item-bytes. An update sets one short attribute.
+    Orders,
+}
+
+impl Items {
+    /// The name used in reports.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Random => "random",
+            Self::Orders => "orders",
         }
     }
 }

@@ -178,7 +178,7 @@ impl Done {
     /// The result of a call; `items`: how many it read, if it reads.
     fn new(template: &Template, items: u64, answer_len: usize) -> Self {
         match template.operation.items_read() {
-            None => Self { items: 1, bytes: template.value_len() as u64, missing: false },
+            None => Self { items: 1, bytes: template.written_len as u64, missing: false },
             Some(asked) => Self { items, bytes: answer_len as u64, missing: items < asked.into() },
         }
     }
@@ -359,7 +359,7 @@ async fn write_together(
     if !answer.is_empty() {
         return Err(Failure { kind: Kind::Rejected, reason: "TransactionCanceledException".to_owned() });
     }
-    Ok(Done { items, bytes: items * part.value_len() as u64, missing: false })
+    Ok(Done { items, bytes: items * part.written_len as u64, missing: false })
 }
 
 async fn write_batch(
@@ -375,7 +375,7 @@ async fn write_batch(
     let answer = client.send_prepared(part.operation.method(), table, hash, body).await?;
     let unprocessed = v1::BatchWriteItemResponse::decode(answer).map_or(0, |it| it.unprocessed.len() as u64);
     let items = items - unprocessed;
-    Ok(Done { items, bytes: items * part.value_len() as u64, missing: unprocessed > 0 })
+    Ok(Done { items, bytes: items * part.written_len as u64, missing: unprocessed > 0 })
 }
 
 /// Writes every key once.

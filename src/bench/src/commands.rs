@@ -8,13 +8,13 @@ use watertable_core::model::{KeySchema, KeyType, TableName, limits::PAGE_BYTES_M
 
 use super::{
     Error, Global,
-    arguments::{Arguments, Protocol},
+    arguments::{Arguments, Items, Protocol},
     clients::{self, Plan, Schedule, Work},
     dynamodb::{self, Dialer},
     global::PATIENCE,
     key,
     report::{Report, run_plan},
-    requests::{Keys, Operation, QUERY_ITEMS, Subject, Template},
+    requests::{Keys, Operation, QUERY_ITEMS, STAMP_BYTES, Subject, Template},
     streams, trigger,
 };
 
@@ -162,10 +162,12 @@ async fn measure(
 ) -> Result<(), Error> {
     let (name, arguments) = command.parts();
     let keys = Keys::new(&table.key, arguments.keys)?;
+    let order_len = (arguments.items == Items::Orders).then_some(arguments.item_bytes as usize);
     let subject = Subject {
         table: &table.name,
         key: &table.key,
-        value_len: arguments.item_bytes as usize,
+        value_len: if order_len.is_some() { STAMP_BYTES } else { arguments.item_bytes as usize },
+        order_len,
         consistent: !arguments.eventual,
         index: arguments.index.as_ref(),
     };

@@ -19,7 +19,8 @@ fn schema(sort: Option<&str>) -> KeySchema {
 /// Returns the body of an operation on key 7, its value, and the concatenated key values.
 fn body(operation: Operation, key: &KeySchema) -> (Value, String, String) {
     let table = TableName::parse("bench").expect("a good name");
-    let subject = Subject { table: &table, key, value_len: 30, consistent: true, index: None };
+    let subject =
+        Subject { table: &table, key, value_len: 30, order_len: None, consistent: true, index: None };
     let template = template(operation, &subject);
     let keys = Keys::new(key, 200).expect("good keys");
     let value = keys.value(&mut Random::new(1), template.value_len());

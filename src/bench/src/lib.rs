@@ -9,6 +9,7 @@ mod arguments;
 mod clients;
 mod commands;
 mod dynamodb;
+mod orders;
 mod report;
 mod requests;
 mod streams;

@@ -126,6 +126,7 @@ impl Report<'_> {
             "protocol": self.arguments.protocol.name(),
             "clients": self.arguments.clients,
             "rateAsked": self.arguments.rate,
+            "itemKind": self.arguments.items.name(),
             "itemBytes": self.arguments.item_bytes,
             "keys": self.arguments.keys,
             "partitions": self.table.partitions.len(),

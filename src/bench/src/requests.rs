@@ -6,7 +6,10 @@ use watertable_client::{BatchWrite, Expression, Method, Prepared, ReadOptions, W
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, TableName};
 use watertable_wire::rpc::{self, item::value_to_wire, wire::v1};
 
-use super::Error;
+use super::{
+    Error,
+    orders::{self, Field},
+};
 
 /// A key: 'k' and 16 hex digits.
 pub(super) const KEY_BYTES: usize = 17;
@@ -190,6 +193,8 @@ pub(super) struct Subject<'a> {
     pub key: &'a KeySchema,
     /// Size of each value in bytes.
     pub value_len: usize,
+    /// If items are orders: their size in bytes.
+    pub order_len: Option<usize>,
     /// Whether reads are strongly consistent.
     pub consistent: bool,
     /// The index that queries read.
@@ -209,7 +214,8 @@ impl Subject<'_> {
 
     /// The item, made of marks.
     pub(super) fn item(&self) -> Item {
-        let mut item = self.key_item();
+        let order = self.order_len.map(orders::order).unwrap_or_default();
+        let mut item: Item = order.into_iter().chain(self.key_item()).collect();
         item.insert(value_name(), self.value());
         item
     }
@@ -237,6 +243,9 @@ pub(super) struct Template {
     sort_at: Option<usize>,
     value_at: usize,
     value_len: usize,
+    fields: Vec<Field>,
+    /// About how many bytes of an item it writes.
+    pub written_len: usize,
 }
 
 impl Template {
@@ -273,6 +282,8 @@ impl Template {
             sort_at,
             value_at: value_at.expect("strings are stored as their bytes"),
             value_len,
+            written_len: subject.order_len.filter(|_| operation != Operation::Update).unwrap_or(value_len),
+            fields: Field::find_all(&bytes),
             bytes,
         }
     }
@@ -296,6 +307,10 @@ impl Template {
         }
         let value_at = start + self.value_at;
         out[value_at..][..self.value_len].copy_from_slice(value);
+        let mut random = Random::new(value.first_chunk().copied().map_or(0, u64::from_le_bytes));
+        for field in &self.fields {
+            field.fill(&mut out[start..], |bound| random.below(bound as u32) as usize);
+        }
         value_at
     }
 
@@ -362,7 +377,10 @@ mod tests {
 
     fn template(operation: Operation, key: &KeySchema, value_len: usize) -> Template {
         let table = TableName::parse("bench").expect("a good name");
-        Template::grpc(operation, &Subject { table: &table, key, value_len, consistent: true, index: None })
+        Template::grpc(
+            operation,
+            &Subject { table: &table, key, value_len, order_len: None, consistent: true, index: None },
+        )
     }
 
     #[test]
