@@ -65,8 +65,8 @@ class Node:
         folder.mkdir()
 
     def start(self):
-        command = [PROGRAM, "serve", "--listen", self.address, "--data", self.data, "--log", "debug,h2=off"]
-        command += [word for pair in self.flags.items() if pair[1] for word in pair]
+        command = [PROGRAM, "serve", "--listen", self.address, "--data", self.data]
+        command += [word for pair in {"--log": "debug,h2=off", **self.flags}.items() if pair[1] for word in pair]
         with open(self.folder / "log", "ab") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, "TMPDIR": self.folder})
         return self
