@@ -279,8 +279,15 @@ async fn trim_past_the_dead(cluster: &Cluster, clock: &mut Clock, table: &Table,
         .await;
         clock.advance(clock::RETENTION_MINUTES / 2);
     }
+    let mut flushes = 0;
     for at in [0, 1] {
         until("the floor passing what it had", async || {
+            // A log is cut only once the store is flushed, as it is when a table is deleted.
+            flushes += 1;
+            let brief = NewTable { partitions: 1, ..sample::table(&format!("brief{flushes}"), None) };
+            let client = cluster.client_of(at);
+            client.create_table(&brief).await.ok()?;
+            until("it being deleted", async || client.delete_table(&brief.name).await.ok()).await;
             let replicas = cluster.status(at).await?.replicas;
             replicas.iter().all(|replica| is_past(&replica.group_id, replica.floor_index)).then_some(())
         })
