@@ -170,8 +170,7 @@ pub fn start(
 
 async fn run(settings: Settings, mut environment: Environment) -> Result<StartedNode, StartError> {
     let (data, metrics) = (settings.data.clone(), Arc::<Metrics>::default());
-    let what = format!("could not create the data directory {}", data.display());
-    environment.files.create_dir(&data).map_err(io_error(what))?;
+    create_data_directory(&settings, &environment)?;
     environment.encryption = encryption_of(&data, settings.master_keys.as_ref(), &environment)?;
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
@@ -239,6 +238,11 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     spawn_tasks(&node, &settings, reports).await;
     secrets.save_when_ready(&node);
     Ok(StartedNode { node, connections: listening.connections })
+}
+
+fn create_data_directory(settings: &Settings, environment: &Environment) -> Result<(), StartError> {
+    let what = format!("could not create the data directory {}", settings.data.display());
+    environment.files.create_dir(&settings.data).map_err(io_error(what))
 }
 
 /// Reads the local catalog, and checks that the data directory is usable. Changes nothing.
