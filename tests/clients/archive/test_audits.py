@@ -130,7 +130,8 @@ def test_a_manifest_that_cannot_be_read_fails_a_restore(tmp_path, harm):
         node.run("backup", "reset")
         put(node, name, "b")
         node.back_up(name)
-    manifest = max(tmp_path.glob("archive/*/tables/*[0-9]"))
+    # Not the file of an upload that the kill has cut short: its name ends in "#1".
+    manifest = max(tmp_path.glob("archive/*/tables/" + "[0-9]" * 20))
     manifest.write_bytes(manifest.read_bytes()[:-1])
     if harm == "missing":
         shutil.rmtree(manifest.parent)
