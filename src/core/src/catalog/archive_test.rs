@@ -170,6 +170,20 @@ fn a_quiet_partition_is_copied_once_in_a_period() {
 }
 
 #[test]
+fn the_changes_of_a_busy_partition_expire_however_short_the_period_is() {
+    let mut sample = Sample::new();
+    for step in 1..100 {
+        let now_ms = step * PERIOD_MS / 10;
+        sample.log(20 + step, now_ms);
+        sample.base(20 + step, now_ms);
+        sample.at(now_ms, ArchiveCommand::Expire);
+        let bases = &sample.0.archive.progress[&(sample.1, GROUP)].bases;
+        assert!(bases[0].from_ms <= now_ms.saturating_sub(PERIOD_MS).max(1000), "the period is covered");
+        assert!(now_ms - bases[0].from_ms <= PERIOD_MS * 8 / 5 && bases.len() <= 6, "{now_ms}: {bases:?}");
+    }
+}
+
+#[test]
 fn a_moment_has_the_settings_of_its_time() {
     let mut sample = Sample::new();
     let before = sample.0.clone();

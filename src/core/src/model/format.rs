@@ -22,6 +22,8 @@ use super::unpack::Decoder;
 pub const NEWEST: u8 = COMPRESSION;
 /// The first format with compressed log entries.
 pub const COMPRESSION: u8 = 16;
+/// The first format in which the archive keeps bases less than a day apart, if its period is short.
+pub const BASE_SPACING: u8 = 16;
 /// The first format with searches of streams, and conditions on whole items.
 pub const UNDO: u8 = 15;
 /// The first format with resolved times, exclusive members of consumers, and triggers' headers and plain records.

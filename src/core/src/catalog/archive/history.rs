@@ -15,7 +15,7 @@ use crate::{
     stream::CLOCK_OFFSET_MS_MAX,
 };
 
-/// Bases are about this far apart, ms, if the partition changes much.
+/// Bases are at most about this far apart, ms, if the partition changes much.
 const BASE_SPACING_MS: u64 = 24 * 60 * 60 * 1000;
 /// A log that has outgrown its items gets a new base only once it has this many bytes.
 const BASE_LOG_BYTES_MIN: u64 = 64 << 20;
@@ -199,12 +199,17 @@ impl History {
         self.recovery.map_or(0, |it| it.period_ms).max(self.retention_ms + self.retention_ms / 10)
     }
 
+    /// How far apart the bases of a busy partition are. Changes outlast the period by up to that long.
+    fn base_spacing_ms(&self) -> u64 {
+        BASE_SPACING_MS.min(self.kept_ms() / 2)
+    }
+
     /// Whether a partition should get a new base: to shorten restores, or so that old changes can be deleted at all.
     pub fn is_base_due(&self, progress: &Progress, born_ms: u64) -> bool {
         let Progress { log, bases, .. } = progress;
         let (since_ms, bytes) = bases.last().map_or((born_ms, 0), |base| (base.from_ms, base.log_bytes));
         let age_ms = log.stamp_ms.saturating_sub(since_ms);
-        let is_old = age_ms > BASE_SPACING_MS.min(self.kept_ms() / 2);
+        let is_old = age_ms > self.base_spacing_ms();
         let grown = log.bytes.saturating_sub(bytes);
         // The base before it has expired by then, so a quiet partition has no more than two.
         let is_overdue = age_ms > self.kept_ms() + self.kept_ms() / 10;
@@ -222,14 +227,14 @@ impl History {
 }
 
 impl Progress {
-    /// Adds a base. Of those in between, one for each day is enough, unless a log may have holes.
-    fn add_base(&mut self, base: Base, has_flaws: bool) {
+    /// Adds a base. Of those in between, one for each `spacing_ms` is enough, unless a log may have holes.
+    fn add_base(&mut self, base: Base, spacing_ms: u64, has_flaws: bool) {
         if self.bases.last().is_none_or(|last| last.start < base.start) {
             self.bases.push(base);
         }
         if let [.., before, _, after, _] = self.bases[..]
             && !has_flaws
-            && after.from_ms.saturating_sub(before.from_ms) <= BASE_SPACING_MS
+            && after.from_ms.saturating_sub(before.from_ms) <= spacing_ms
         {
             self.bases.remove(self.bases.len() - 3);
         }
@@ -451,6 +456,12 @@ impl Catalog {
             }
             histories.insert(id);
             let has_flaws = self.archive.flaws.contains_key(&id);
+            // All nodes must keep the same bases, and older versions know only one spacing.
+            let spacing_ms = if self.format >= format::BASE_SPACING {
+                self.archive.histories[&id].base_spacing_ms()
+            } else {
+                BASE_SPACING_MS
+            };
             match (update, self.archive.progress.get_mut(&(id, group))) {
                 (ProgressUpdate::Log(log), Some(known)) => {
                     if log.scanned >= known.log.scanned && !known.log.is_final {
@@ -465,7 +476,7 @@ impl Catalog {
                 }
                 (ProgressUpdate::Base(base), Some(known)) => {
                     let count = known.bases.len();
-                    known.add_base(base, has_flaws);
+                    known.add_base(base, spacing_ms, has_flaws);
                     if known.bases.len() <= count {
                         self.archive.mark_unswept(id, [group]);
                     }
