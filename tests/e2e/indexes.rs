@@ -9,7 +9,7 @@ use watertable::client::{
 };
 use watertable::model::{Item, KeyAttribute, KeySchema, KeyType, Projected, TableName};
 
-use crate::support::cluster::{Cluster, PATIENCE, until};
+use crate::support::cluster::{Cluster, PATIENCE, Polling, until};
 use crate::support::sample::{self, item, n, name, s, schema, table_name};
 
 const ORDERS: usize = 1600;
@@ -169,11 +169,21 @@ async fn indexes_live_through_the_loss_of_a_node() {
         (sizes[0] == Some(left) && sizes[2] == Some(left) && sizes[1] < Some(left)).then_some(())
     })
     .await;
-    let table = client.delete_index(&new.name, &by_status.name).await.expect("it is deleted");
-    assert_eq!(table.indexes.len(), 2);
-    let gone = Scan { index: Some(by_status.name.clone()), ..Scan::default() };
-    let gone = until("the index being gone", async || client.scan(&new.name, gone.clone()).await.err()).await;
-    assert_eq!(gone.message(), "The table does not have the specified index: by-status");
+    // Some of these scans are under way when it goes.
+    let scans = (0..16).map(async |_| {
+        let scan = Scan { index: Some(by_status.name.clone()), ..Scan::default() };
+        let polling = Polling::begin();
+        let gone = loop {
+            match client.scan(&new.name, scan.clone()).await {
+                Ok(_) => assert!(!polling.is_overdue(), "the index stays"),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(gone.message(), "The table does not have the specified index: by-status");
+    });
+    let (_, table) =
+        tokio::join!(futures::future::join_all(scans), client.delete_index(&new.name, &by_status.name));
+    assert_eq!(table.expect("it is deleted").indexes.len(), 2);
     refusals(&client, &new.name, &by_total, &by_customer).await;
 }
 

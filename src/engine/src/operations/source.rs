@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, ops::RangeBounds};
 
 use bytes::Bytes;
 use watertable_core::{
-    catalog::TableIndex,
+    catalog::{Catalog, TableIndex},
     expression::ast::{IndexCondition, KeyCondition, Path, SortCondition},
     model::{IndexSchema, Item, KeySchema, Projected, id::TableId, limits::KEY_NAME_BYTES_MAX},
     partition::{
@@ -56,8 +56,7 @@ impl<'a> Source<'a> {
     /// Finds what a request reads.
     pub(crate) fn of(target: &'a Target, index: Option<&'a str>, consistent: bool) -> Result<Self, Error> {
         let Some(name) = index else { return Ok(Self::Table(target)) };
-        let unknown = || invalid(format!("The table does not have the specified index: {name}"));
-        let index = target.table().indexes.get(name).ok_or_else(unknown)?;
+        let index = target.table().indexes.get(name).ok_or_else(|| no_index(name))?;
         if !index.missing.is_empty() {
             return Err(invalid(format!("Cannot read from backfilling global secondary index: {name}")));
         }
@@ -72,6 +71,18 @@ impl<'a> Source<'a> {
         match self {
             Self::Index(_, _, TableIndex { location: IndexLocation::Global(table), .. }) => Some(*table),
             Self::Index(..) | Self::Table(_) => None,
+        }
+    }
+
+    /// Why a read found nothing to read from, by a newer catalog: a global index may be deleted while its table stays.
+    pub(crate) fn explain(&self, error: Error, catalog: &Catalog) -> Error {
+        match (self, error) {
+            (Self::Index(target, name, _), Error::NotFound(_))
+                if catalog.tables.get(&target.id()).is_some_and(|table| table.deleted_ms.is_none()) =>
+            {
+                no_index(name)
+            }
+            (_, error) => error,
         }
     }
 
@@ -302,6 +313,10 @@ impl<'a> Source<'a> {
             }
         }
     }
+}
+
+fn no_index(name: &str) -> Error {
+    invalid(format!("The table does not have the specified index: {name}"))
 }
 
 /// Lists the attributes that an index does not hold, once for each path unless `are_distinct`. Names longer than any key's
