@@ -244,7 +244,7 @@ pub(super) struct Template {
     value_at: usize,
     value_len: usize,
     fields: Vec<Field>,
-    /// About how many bytes of an item it writes.
+    /// How many bytes of an item it writes, without the key.
     pub written_len: usize,
 }
 
@@ -276,13 +276,14 @@ impl Template {
         let key_at = find(KEY_MARK.as_bytes());
         let sort_at = find(SORT_MARK.as_bytes());
         let value_at = if value_len == 0 { Some(0) } else { find(VALUE_MARK.repeat(value_len).as_bytes()) };
+        let is_order = subject.order_len.is_some() && operation != Operation::Update;
         Self {
             operation,
             key_at: key_at.expect("strings are stored as their bytes"),
             sort_at,
             value_at: value_at.expect("strings are stored as their bytes"),
             value_len,
-            written_len: subject.order_len.filter(|_| operation != Operation::Update).unwrap_or(value_len),
+            written_len: if is_order { subject.item().size() - subject.key_item().size() } else { value_len },
             fields: Field::find_all(&bytes),
             bytes,
         }
@@ -398,6 +399,23 @@ mod tests {
         assert_eq!((text.len(), read_stamp(text)), (100, Some(12345)));
         assert_eq!(text.as_bytes()[STAMP_BYTES..], value[STAMP_BYTES..]);
         assert_eq!(schema().key_of_item(&item).expect("a good key").hash(), keys.hash(3));
+    }
+
+    #[test]
+    fn an_order_counts_with_its_own_size() {
+        let table = TableName::parse("bench").expect("a good name");
+        let key = schema();
+        let subject = Subject {
+            table: &table,
+            key: &key,
+            value_len: 20,
+            order_len: Some(20),
+            consistent: true,
+            index: None,
+        };
+        let written_len = |operation| Template::grpc(operation, &subject).written_len;
+        assert!((250..350).contains(&written_len(Operation::Put)), "no order is smaller");
+        assert_eq!(written_len(Operation::Update), 20);
     }
 
     #[test]
