@@ -141,6 +141,24 @@ impl Client {
         Ok(answer.consumers)
     }
 
+    /// Moves a consumer that has no members, within its table's newest stream: to `TrimHorizon`, to `Latest`, or with
+    /// `AtTimestamp` to a time in ms since 1970.
+    pub async fn rewind_consumer(
+        &self,
+        table: &TableName,
+        name: &str,
+        start: ConsumerStart,
+        timestamp_millis: Option<u64>,
+    ) -> Result<Consumer, Error> {
+        let request = v1::RewindConsumerRequest {
+            table_name: table.to_string(),
+            name: name.to_owned(),
+            start: start.into(),
+            timestamp_millis,
+        };
+        self.call(Method::REWIND_CONSUMER, Target::Any, &request).await
+    }
+
     /// Deletes a consumer.
     pub async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
         let request = v1::DeleteConsumerRequest { table_name: table.to_string(), name: name.to_owned() };

@@ -109,6 +109,8 @@ methods! {
     GET_CONSUMER = "Consumers/GetConsumer", Read;
     /// Lists consumers.
     LIST_CONSUMERS = "Consumers/ListConsumers", Read;
+    /// Moves a consumer.
+    REWIND_CONSUMER = "Consumers/RewindConsumer", Write;
     /// Deletes a consumer.
     DELETE_CONSUMER = "Consumers/DeleteConsumer", Write;
     /// Creates a trigger.

@@ -204,6 +204,17 @@ def test_a_reader_is_cut_off_with_its_key(cluster, words):
     assert reader.wait(PATIENCE_SECONDS) != 0 and "after" not in reader.stdout.read()
 
 
+def test_a_key_that_may_consume_may_rewind(cluster):
+    cluster.table("rewound")
+    cluster.run("item", "put", "rewound", '{"id": "one"}')
+    read = ["consumer", "read", "rewound", "c", "--until-idle", "--output", "json"]
+    assert len(cluster.run(*read).splitlines()) == 1
+    key = cluster.key("rewinder", allow(["watertable:Consume", "watertable:GetConsumer", "dynamodb:GetRecords"]))
+    cluster.run("consumer", "rewind", "rewound", "c", "--to", "trim-horizon", key=key)
+    assert len(cluster.run(*read).splitlines()) == 1
+    assert [it["name"] for it in cluster.json("consumer", "list", "rewound")] == ["c"]
+
+
 def test_changes_are_audited_through_every_api(cluster):
     key = cluster.key("audited", allow("dynamodb:CreateTable"), allow("dynamodb:DescribeTable"))
     create = ["table", "create", "ledger", "--key", "id:S"]

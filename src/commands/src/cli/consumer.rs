@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_client::{
-    Client, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart, OpenConsumer,
+    Client, Code, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart,
+    OpenConsumer,
 };
 use watertable_core::model::TableName;
 
@@ -131,6 +132,11 @@ fn parse_name(text: &str) -> Result<(String, String), String> {
 }
 
 impl From {
+    /// Whether it is a point in the past of the table's newest stream.
+    fn goes_back(&self) -> bool {
+        matches!(self.0, ConsumerStart::TrimHorizon | ConsumerStart::AtTimestamp)
+    }
+
     fn request(self, table: &TableName, name: &str) -> OpenConsumer {
         let Self(start, timestamp_millis, position) = self;
         let table_name = table.to_string();
@@ -154,10 +160,38 @@ async fn visit(client: &Client, request: OpenConsumer) -> Result<(), Error> {
     Ok(())
 }
 
-/// Only a position moves a consumer. A new one, which lives for a moment, gives that of any other start.
 async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Result<Consumer, Error> {
+    if let Some(start_ms) = to.1 {
+        retention::warn_of_early_start(client, table, start_ms).await;
+    }
+    let goes_back = to.goes_back();
+    let consumer = match to.0 {
+        ConsumerStart::Position | ConsumerStart::Snapshot => {
+            rewind_by_position(client, table, name, to).await?
+        }
+        start => match client.rewind_consumer(table, name, start, to.1).await {
+            Err(error) if error.code() == Code::Unimplemented => {
+                rewind_by_position(client, table, name, to).await?
+            }
+            moved => moved?,
+        },
+    };
+    if goes_back && client.list_streams(Some(table)).await.is_ok_and(|streams| streams.len() > 1) {
+        eprintln!("warning: the records of the table's earlier streams are not read again");
+    }
+    Ok(consumer)
+}
+
+/// A member that joins with a position moves its consumer, also on nodes of 0.3. A new consumer, which lives for a moment, gives
+/// the position of any other start.
+async fn rewind_by_position(
+    client: &Client,
+    table: &TableName,
+    name: &str,
+    to: From,
+) -> Result<Consumer, Error> {
     let consumer = client.consumer(table, name).await?;
-    if matches!(to.0, ConsumerStart::TrimHorizon | ConsumerStart::AtTimestamp) {
+    if to.goes_back() {
         let newest = client.describe_table(table).await?.latest_stream_arn.unwrap_or_default();
         if all_shards(&consumer)
             .any(|shard| shard.stream_arn != newest && shard.phase() != ConsumerPhase::Done)
@@ -165,12 +199,6 @@ async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Res
             let why = "has not finished an earlier stream of its table, and would skip the rest of that: read it first";
             return Err(Error::Negative(format!("{name} {why}")));
         }
-        if client.list_streams(Some(table)).await?.len() > 1 {
-            eprintln!("warning: the records of the table's earlier streams are not read again");
-        }
-    }
-    if let Some(start_ms) = to.1 {
-        retention::warn_of_early_start(client, table, start_ms).await;
     }
     let position = match to.2.clone() {
         Some(position) => position,
