@@ -24,7 +24,7 @@ use watertable_net::{
 use watertable_objects::{Store, read_only};
 use watertable_raft as raft;
 use watertable_runtime::{
-    Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
+    DataKeyError, Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
 };
 use watertable_storage::{self as storage, Engine};
 use watertable_terminal::time::parse_duration;
@@ -314,10 +314,20 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
                     let _ = std::fs::remove_dir_all(data)
                         .and_then(|()| parents.iter().rev().try_for_each(std::fs::remove_dir));
                 }
-                return Err(Error::Node(chain(&error)));
+                let message = chain(&error);
+                return Err(if is_misconfigured(&error) { invalid(message) } else { Error::Node(message) });
             }
         }
     }
+}
+
+/// Whether the key or the engine does not fit the data directory, which no further start would change.
+fn is_misconfigured(error: &StartError) -> bool {
+    matches!(
+        error,
+        StartError::DataKey(DataKeyError::NoMasterKey | DataKeyError::WrongMasterKey | DataKeyError::Plain)
+            | StartError::Storage(storage::Error::Foreign { .. } | storage::Error::NoKey)
+    )
 }
 
 /// Starts a node on the loopback address that only reads an archive. If that is encrypted, so is the data directory, with a key
@@ -513,7 +523,7 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
     let (commands, names_port) = (arguments.testing.then(testing::commands), arguments.port == Some(0));
     let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), "starting");
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), cache_mib = config.cache_bytes() >> 20, "starting");
     tracing::debug!(?config);
     let node = unless_signalled(async {
         founding::agree(&mut config).await?;
