@@ -345,7 +345,9 @@ impl StateMachine for PartitionMachine {
     }
 
     fn snapshot_point(&self) -> LogPoint {
-        let at = self.floor();
+        // A rebuilt replica knows the members only from the floor of the replica that gave it its items.
+        let oldest = self.persisted.memberships.first().and_then(|(since, _)| *since);
+        let at = self.floor().and_then(|floor| oldest.max(Some(floor)));
         let membership = self.persisted.memberships.iter().rfind(|(since, _)| *since <= at);
         LogPoint { at, membership: membership.cloned().unwrap_or_default() }
     }

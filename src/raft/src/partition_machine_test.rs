@@ -69,18 +69,32 @@ fn a_snapshot_that_is_older_than_the_log_is_passed_over() {
     }
 }
 
-#[test]
-fn a_rebuilt_replica_has_the_members_as_of_its_own_floor() {
-    let members = |index| Members::of_voters(&[watertable_core::model::id::NodeId(index)]);
+fn members(index: u64) -> Members {
+    Members::of_voters(&[watertable_core::model::id::NodeId(index)])
+}
+
+/// A replica that was rebuilt from one whose members have changed with each entry.
+fn rebuilt(floor: u64, senders_floor: u64) -> PartitionMachine {
     let mut sender = open(1, None, 9).expect("it opens");
     for index in 2..9 {
         sender.apply(Position::new(1, index), Payload::Membership(members(index))).expect("it is applied");
     }
-    sender.set_floor(Position::new(1, 3));
+    sender.set_floor(Position::new(1, senders_floor));
     sender.commit().expect("it is stored");
     let mut lost = open(1, None, 9).expect("it opens");
-    let floor = Position::new(1, 5);
-    lost.log.trim(GROUP, floor, Box::new(drop));
+    lost.log.trim(GROUP, Position::new(1, floor), Box::new(drop));
     assert!(lost.rebuild(&snapshot_of(&sender)).expect("no failure"));
-    assert_eq!(lost.applied().membership, (Some(floor), members(5)));
+    lost
+}
+
+#[test]
+fn a_rebuilt_replica_has_the_members_as_of_its_own_floor() {
+    assert_eq!(rebuilt(5, 3).applied().membership, (Some(Position::new(1, 5)), members(5)));
+}
+
+#[test]
+fn a_rebuilt_replica_presents_no_snapshot_without_members() {
+    let point = rebuilt(3, 5).snapshot_point();
+    let at = Some(Position::new(1, 5));
+    assert_eq!((point.at, point.membership), (at, (at, members(5))));
 }

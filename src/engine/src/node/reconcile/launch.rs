@@ -147,13 +147,19 @@ async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) ->
                 "its items are lost, and there is no other replica to get them from",
             ));
         }
+        let mut wasted = Duration::ZERO;
         for other in others {
+            let started = tokio::time::Instant::now();
             match node.pull_snapshot(group, *other).await {
                 Ok(spool) if machine.rebuild(&spool)? => return Ok(true),
-                Ok(_) => tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying"),
+                Ok(_) => {
+                    tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying");
+                    wasted += started.elapsed();
+                }
                 Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
             }
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        // A replica that is behind may stay so for long: most of the time, it should not have to send all its items.
+        tokio::time::sleep(RETRY_DELAY.max(4 * wasted)).await;
     }
 }
