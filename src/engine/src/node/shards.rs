@@ -7,6 +7,7 @@ mod flushes;
 pub(super) mod follow;
 pub(super) mod offload;
 pub(super) mod reader;
+mod recent_chunks;
 pub(super) mod search;
 pub(super) mod subscription;
 pub(super) mod trimmer;

@@ -10,7 +10,7 @@
 //! ancestors' ([`make_way`]).
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -29,8 +29,9 @@ use watertable_core::{
 use watertable_objects as objects;
 use watertable_raft::PartitionState;
 
-use super::trimmer::{
-    CatalogCheck, Checks, full_cutoff_ms, full_retention_ms, has_long_stream, waits_for_parent,
+use super::{
+    recent_chunks::{Entries, RecentChunks},
+    trimmer::{CatalogCheck, Checks, full_cutoff_ms, full_retention_ms, has_long_stream, waits_for_parent},
 };
 use crate::node::{
     Error, Node,
@@ -38,8 +39,6 @@ use crate::node::{
     routing::{partition::PartitionRequest, request::TrimOffloaded},
 };
 
-/// The most memory for chunks that readers are in.
-const CACHE_BYTES: usize = 64 << 20;
 /// The most names of chunks that are kept for a partition, and the most partitions.
 const NAMES_MAX: usize = 1000;
 const LISTINGS_MAX: usize = 256;
@@ -51,12 +50,10 @@ const OLDEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a trim that must not depend on the store looks for the last record that it drops.
 const CHANGES_END_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Entries = Arc<Vec<(u64, Bytes)>>;
-
 /// What was read last: a chunk has many pages of records, and a listing many chunks.
 #[derive(Default)]
 pub(crate) struct ChunkCache {
-    chunks: Mutex<VecDeque<(String, Entries, usize)>>,
+    chunks: RecentChunks,
     listings: Mutex<BTreeMap<Place, Vec<ChunkName>>>,
 }
 
@@ -111,9 +108,9 @@ impl<'a> Offloaded<'a> {
 
     async fn entries(&self, name: ChunkName) -> Result<Entries, objects::Error> {
         let path = self.place.chunk(name);
-        let cache = || self.node.archive().chunks.chunks.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, entries, _)) = cache().iter().find(|(known, ..)| *known == path) {
-            return Ok(entries.clone());
+        let recent = &self.node.archive().chunks.chunks;
+        if let Some(entries) = recent.get(&path) {
+            return Ok(entries);
         }
         let content = read_chunk(&self.node.archive_store()?, &self.place, name).await?;
         let bytes = content.len();
@@ -126,11 +123,7 @@ impl<'a> Offloaded<'a> {
             let listings = &self.node.archive().chunks.listings;
             listings.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.place);
         }
-        let mut cache = cache();
-        cache.push_back((path, entries.clone(), bytes.max(CACHE_BYTES / LISTINGS_MAX)));
-        while cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > CACHE_BYTES {
-            cache.pop_front();
-        }
+        recent.insert(path, entries.clone(), bytes);
         Ok(entries)
     }
 
@@ -294,6 +287,7 @@ pub(crate) async fn run(node: Node) {
     let mut checks = Checks::default();
     loop {
         tokio::time::sleep(TICK).await;
+        node.archive().chunks.chunks.remove_idle();
         checks.retain(|group| node.running_replica(*group).is_some());
         let mut due = Vec::new();
         for replica in node.replicas_where(|it| it.is_serving() && it.state.borrow().offloaded.is_some()) {
