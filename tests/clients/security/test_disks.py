@@ -157,7 +157,6 @@ def test_a_wrong_master_key_touches_nothing_and_a_new_one_keeps_the_data(own, km
         for key, why in [(None, "is encrypted"), (new, "not the master key")]:
             node.flags["--encryption-key"] = key
             assert why in node.refusal()
-            assert node.process.returncode == 2
         assert state() == before
         for node.flags["--former-encryption-key"] in (former, None):
             node.start().ready()

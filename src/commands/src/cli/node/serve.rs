@@ -24,7 +24,7 @@ use watertable_net::{
 use watertable_objects::{Store, read_only};
 use watertable_raft as raft;
 use watertable_runtime::{
-    DataKeyError, Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
+    Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
 };
 use watertable_storage::{self as storage, Engine};
 use watertable_terminal::time::parse_duration;
@@ -314,20 +314,10 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
                     let _ = std::fs::remove_dir_all(data)
                         .and_then(|()| parents.iter().rev().try_for_each(std::fs::remove_dir));
                 }
-                let message = chain(&error);
-                return Err(if is_misconfigured(&error) { invalid(message) } else { Error::Node(message) });
+                return Err(Error::Node(chain(&error)));
             }
         }
     }
-}
-
-/// Whether the key or the engine does not fit the data directory, which no further start would change.
-fn is_misconfigured(error: &StartError) -> bool {
-    matches!(
-        error,
-        StartError::DataKey(DataKeyError::NoMasterKey | DataKeyError::WrongMasterKey | DataKeyError::Plain)
-            | StartError::Storage(storage::Error::Foreign { .. } | storage::Error::NoKey)
-    )
 }
 
 /// Starts a node on the loopback address that only reads an archive. If that is encrypted, so is the data directory, with a key
