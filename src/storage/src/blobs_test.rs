@@ -157,17 +157,40 @@ fn a_flipped_byte_is_damage() {
 }
 
 #[test]
-fn deleted_values_go_although_their_deletions_fill_no_level() {
+fn deleted_values_go_although_their_deletions_cause_no_ordinary_merge() {
     let directory = tempfile::tempdir().unwrap();
     let mut model = Model::open(directory.path());
     model.store(0..1000, Some(LARGE));
-    model.store(1000..2000, Some(3000));
+    model.store(1000..10_000, Some(16));
     model.merge();
-    for _ in 0..5 {
-        model.store(0..1000, None);
-    }
+    model.store(0..1000, None);
     until("the blobs being gone", || used_bytes(&blobs(directory.path())) == 0);
     check(&model.fjall.view(), &model.items);
+}
+
+#[test]
+fn a_value_is_read_only_if_it_is_visited() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = Model::open(directory.path());
+    model.store([1, 2], Some(LARGE));
+    model.store([3], Some(16));
+    fs::write(blobs(directory.path()).join("0"), "reading this would fail").unwrap();
+    let everything = (Bound::Unbounded, Bound::Unbounded);
+    let mut sizes = Vec::new();
+    let read = model.fjall.view().sizes(&Runs::default(), everything.clone(), &mut |_, size| {
+        sizes.push(size.bytes as u64 / LARGE);
+        ControlFlow::Continue(())
+    });
+    assert_eq!((read.ok(), sizes), (Some(()), vec![1, 1, 0]));
+
+    let mut recent = Recent::default();
+    recent.add([(key(1), None), (key(2), Some("new".into()))].into());
+    let mut lengths = Vec::new();
+    let read = model.fjall.view().range(&recent.view(), everything, false, &mut |_, value| {
+        lengths.push(value.len());
+        ControlFlow::Continue(())
+    });
+    assert_eq!((read.ok(), lengths), (Some(()), vec![3, 16]));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What every engine gives: ordered keys and values, atomic writes, consistent views. `store` defines the keys.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 use std::time::Duration;
 
@@ -42,14 +42,20 @@ pub(super) trait Disk: Send + Sync {
     /// About how many bytes are in use.
     fn size_bytes(&self) -> u64;
 
-    /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
-    fn drop_range(&self, _bounds: Bounds) -> Result<(), Error> {
-        Ok(())
+    /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values. Returns `false` if
+    /// it is busy, and has done nothing.
+    fn drop_range(&self, _bounds: Bounds) -> Result<bool, Error> {
+        Ok(true)
     }
 
     /// Whether the engine needs [`reclaim`](Self::reclaim).
     fn keeps_garbage(&self) -> bool {
         false
+    }
+
+    /// The bytes that a range takes in the engine's files, with its deleted and replaced values; 0 if the engine cannot tell.
+    fn stored_bytes(&self, _bounds: &Bounds) -> Result<u64, Error> {
+        Ok(0)
     }
 
     /// One step towards returning the space of `garbage_bytes` of items whose deletion is flushed.
@@ -88,6 +94,24 @@ pub(super) trait Disk: Send + Sync {
     }
 }
 
+/// The size of a value.
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub bytes: usize,
+    /// How much was read to learn that.
+    pub read_bytes: usize,
+}
+
+impl Size {
+    /// That of a value that was read.
+    pub(super) fn of(value: &[u8]) -> Self {
+        Self { bytes: value.len(), read_bytes: value.len() }
+    }
+}
+
+/// Gets each key of a range with the size of its value, until it breaks.
+pub(super) type VisitSize<'a> = dyn FnMut(&[u8], Size) -> ControlFlow<()> + 'a;
+
 /// An engine as of one moment.
 pub(super) trait DiskView: Send + Sync {
     /// The value at `key`.
@@ -100,10 +124,15 @@ pub(super) trait DiskView: Send + Sync {
     fn range(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         if is_empty(&bounds) { Ok(()) } else { self.walk(bounds, reverse, visit) }
     }
+
+    /// Visits the keys of a range in order, and reads as little of their values as the engine allows.
+    fn sizes(&self, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
+        self.range(bounds, false, &mut |key, value| visit(key, Size::of(value)))
+    }
 }
 
 /// Whether no key can lie in the bounds. Checked here because the engines treat an inverted range differently.
-fn is_empty(bounds: &Bounds) -> bool {
+pub(super) fn is_empty(bounds: &Bounds) -> bool {
     match bounds {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
         (Bound::Included(from), Bound::Included(to)) => from > to,

@@ -11,6 +11,7 @@ pub(super) mod reaper;
 pub(super) mod relocation;
 pub(super) mod writeback;
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,8 +28,9 @@ use super::{
     Error, Reclaimed, Trouble,
     batch::{Bounds, directed},
     directory::sync_names,
+    disk::{Size, VisitSize},
     error::Damage,
-    recent::Runs,
+    recent::{Runs, Value},
     rounds::{Tables, TablesView, Urgency},
     space::FreeBytes,
 };
@@ -40,11 +42,8 @@ use self::{
     writeback::Writeback,
 };
 
-/// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
-/// round waits for merging.
-const UNMERGED_TABLES_MAX: usize = 12;
-/// The same while all tables are merged to collect blobs, which takes long in a large store. fjall can record 255.
-const COLLECTING_TABLES_MAX: usize = 64;
+/// fjall stores the number of unmerged tables in one byte, and would not open again with more than 255.
+const UNMERGED_TABLES_LIMIT: usize = 240;
 /// Pause between checks whether tables were merged.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How many table files stay open.
@@ -132,13 +131,16 @@ impl Tables for Fjall {
     type View = Arc<Levels>;
 
     fn store(&self, round: &Runs, urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
-        let limit = || if self.merger.is_collecting() { COLLECTING_TABLES_MAX } else { UNMERGED_TABLES_MAX };
         // Not while merges fail: the round may hold the deletions that make room for them.
-        while self.levels.get().unmerged > limit()
+        while self.levels.get().unmerged > self.merger.unmerged_max()
             && urgency() != Urgency::Stopping
             && self.merger.trouble().is_none()
         {
             std::thread::sleep(PAUSE);
+        }
+        if self.levels.get().unmerged >= UNMERGED_TABLES_LIMIT {
+            let source = io::Error::new(io::ErrorKind::StorageFull, "too many tables are not merged");
+            return Err(Error::Io { doing: "write a table", source });
         }
         self.merger.change("write a table", || {
             self.is_ingesting.store(true, Ordering::Relaxed);
@@ -154,9 +156,16 @@ impl Tables for Fjall {
         has_short_steps.then(|| self.ingested.load(Ordering::Relaxed))
     }
 
-    /// Deletes the tables that have no keys outside of the range.
-    fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
-        self.merger.change("delete tables", || Ok(self.keyspace.tree.drop_range(bounds)?))
+    /// Deletes the tables that have no keys outside of the range, unless that would have to wait for a merge of all tables.
+    fn drop_range(&self, bounds: Bounds) -> Result<bool, Error> {
+        if self.merger.is_collecting() {
+            return Ok(false);
+        }
+        self.merger.change("delete tables", || Ok(self.keyspace.tree.drop_range(bounds)?)).map(|()| true)
+    }
+
+    fn stored_bytes(&self, bounds: &Bounds) -> Result<u64, Error> {
+        self.levels.get().stored_bytes(bounds).map_err(|error| failed("read items")(error.into()))
     }
 
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
@@ -200,7 +209,20 @@ impl TablesView for Arc<Levels> {
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         let below = directed(Levels::range(self, &bounds), reverse);
-        above.merge(&bounds, reverse, below, visit).map_err(|error| failed("read items")(error.into()))
+        let read = above.merge_unread(&bounds, reverse, below, |key, value| match value {
+            Value::Recent(value) => Ok(visit(key, value)),
+            Value::Below(entry) => Ok(visit(key, &self.value_of(entry)?)),
+        });
+        read.map_err(|error| failed("read items")(error.into()))
+    }
+
+    fn sizes(&self, above: &Runs, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
+        let read =
+            above.merge_unread(&bounds, false, Levels::range(self, &bounds), |key, value| match value {
+                Value::Recent(value) => Ok(visit(key, Size::of(value))),
+                Value::Below(entry) => Ok(visit(key, self.size_of(&entry)?)),
+            });
+        read.map_err(|error| failed("read items")(error.into()))
     }
 }
 
@@ -213,7 +235,7 @@ pub(super) fn failed(doing: &'static str) -> impl FnOnce(::fjall::Error) -> Erro
         {
             Error::Io { doing, source }
         }
-        error @ ::fjall::Error::Poisoned => Error::Io { doing, source: std::io::Error::other(error) },
+        error @ ::fjall::Error::Poisoned => Error::Io { doing, source: io::Error::other(error) },
         error => Error::Corrupt { doing, source: Damage::Fjall(error) },
     }
 }

@@ -68,6 +68,14 @@ impl Hidden {
         self.0.by_group.get(&group)
     }
 
+    /// The groups that hide a part of these ranges.
+    pub(crate) fn overlapping(&self, ranges: &[KeyRange]) -> Vec<GroupId> {
+        let overlaps =
+            |own: &KeyRange| ranges.iter().any(|it| it.contains(&own.from) || own.contains(&it.from));
+        let groups = self.0.by_group.iter().filter(|(_, own)| own.iter().any(overlaps));
+        groups.map(|(group, _)| *group).collect()
+    }
+
     /// Hides a group's ranges.
     pub(crate) fn insert(&mut self, group: GroupId, ranges: Vec<KeyRange>) {
         self.remove(group);

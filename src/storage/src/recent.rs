@@ -47,6 +47,13 @@ impl From<Bytes> for Key {
 #[derive(Clone, Default)]
 pub(super) struct Runs(Vec<Arc<Run>>);
 
+/// The newest value of a key.
+pub(super) enum Value<'a, V> {
+    Recent(&'a [u8]),
+    /// In the tables.
+    Below(V),
+}
+
 /// All commits that are not yet in a table.
 #[derive(Default)]
 pub(super) struct Recent {
@@ -174,6 +181,20 @@ impl Runs {
         below: impl Iterator<Item = Result<(V, V), E>>,
         visit: &mut Visit<'_>,
     ) -> Result<(), E> {
+        self.merge_unread(bounds, reverse, below, |key, value| match value {
+            Value::Recent(value) => Ok(visit(key, value)),
+            Value::Below(value) => Ok(visit(key, value.as_ref())),
+        })
+    }
+
+    /// The same for older values that are costly to read: only the visit does that, so those that were replaced are never read.
+    pub(crate) fn merge_unread<E, K: AsRef<[u8]>, V>(
+        &self,
+        bounds: &Bounds,
+        reverse: bool,
+        below: impl Iterator<Item = Result<(K, V), E>>,
+        mut visit: impl FnMut(&[u8], Value<'_, V>) -> Result<ControlFlow<()>, E>,
+    ) -> Result<(), E> {
         let bound = |end: &Bound<Bytes>| end.clone().map(Key::from);
         let mut runs: Vec<_> = self
             .0
@@ -198,14 +219,17 @@ impl Runs {
                 (None, None) => return Ok(()),
                 (Some(key), found) if found.is_none_or(|found| !first(found, key)) => {
                     let stale = found == Some(key);
-                    let flow = advance(&mut runs, key, visit);
+                    let flow = match advance(&mut runs, key) {
+                        Some(value) => visit(key, Value::Recent(value))?,
+                        None => ControlFlow::Continue(()),
+                    };
                     if stale {
                         below.next();
                     }
                     flow
                 }
                 _ => match below.next() {
-                    Some(Ok((key, value))) => visit(key.as_ref(), value.as_ref()),
+                    Some(Ok((key, value))) => visit(key.as_ref(), Value::Below(value))?,
                     _ => unreachable!("there was a value a moment ago"),
                 },
             };
@@ -250,22 +274,18 @@ impl Runs {
     }
 }
 
-/// Moves all runs past a key, and visits its newest value unless it was deleted.
+/// Moves all runs past a key, and returns its newest value unless it was deleted.
 fn advance<'a>(
     runs: &mut [Peekable<impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>],
     key: &[u8],
-    visit: &mut Visit<'_>,
-) -> ControlFlow<()> {
+) -> Option<&'a Bytes> {
     let mut newest = None;
     for run in runs {
         if let Some((_, value)) = run.next_if(|(other, _)| other[..] == *key) {
             newest = newest.or(Some(value));
         }
     }
-    match newest.and_then(Option::as_ref) {
-        Some(value) => visit(key, value),
-        None => ControlFlow::Continue(()),
-    }
+    newest.expect("the key came from one of the runs").as_ref()
 }
 
 #[cfg(test)]

@@ -336,8 +336,8 @@ impl Tables for Redb {
         self.insert(round).map_err(|error| self.fatal("write items", error))
     }
 
-    fn drop_range(&self, _: Bounds) -> Result<(), Error> {
-        Ok(()) // it deletes one item after another in any case
+    fn drop_range(&self, _: Bounds) -> Result<bool, Error> {
+        Ok(true) // it deletes one item after another in any case
     }
 
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {

@@ -19,7 +19,7 @@ use super::{
     aside::{Reads, aside},
     batch::{Bounds, SCALE, Writes},
     directory::DirectoryLock,
-    disk::{Disk, DiskView},
+    disk::{Disk, DiskView, Size, VisitSize, is_empty},
     recent::{Recent, Runs},
 };
 
@@ -60,8 +60,12 @@ pub(super) trait Tables: Send + Sync + 'static {
     fn step(&self) -> Option<u64> {
         None
     }
-    /// Deletes most of a range at once, if the engine can. Some keys may stay, also with older values.
-    fn drop_range(&self, bounds: Bounds) -> Result<(), Error>;
+    /// See [`Disk::drop_range`].
+    fn drop_range(&self, bounds: Bounds) -> Result<bool, Error>;
+    /// See [`Disk::stored_bytes`].
+    fn stored_bytes(&self, _bounds: &Bounds) -> Result<u64, Error> {
+        Ok(0)
+    }
     /// One short step towards returning the space of `garbage_bytes` of deleted items.
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error>;
     /// How much free space a round of so many keys may need, with the work that it causes. Never waits for the disk.
@@ -80,6 +84,10 @@ pub(super) trait TablesView: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
     /// Visits a range, merged with the newer values in `above`.
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error>;
+    /// The same for [`DiskView::sizes`].
+    fn sizes(&self, above: &Runs, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
+        self.range(above, bounds, false, &mut |key, value| visit(key, Size::of(value)))
+    }
 }
 
 /// An open engine. Dropping it stores what is in memory.
@@ -186,12 +194,16 @@ impl<T: Tables> Disk for Rounds<T> {
         self.shared.reads.is_cold()
     }
 
-    fn drop_range(&self, bounds: Bounds) -> Result<(), Error> {
+    fn drop_range(&self, bounds: Bounds) -> Result<bool, Error> {
         self.shared.tables.drop_range(bounds)
     }
 
     fn keeps_garbage(&self) -> bool {
         true
+    }
+
+    fn stored_bytes(&self, bounds: &Bounds) -> Result<u64, Error> {
+        self.shared.tables.stored_bytes(bounds)
     }
 
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
@@ -395,6 +407,13 @@ impl<T: Tables> DiskView for RoundsView<T> {
 
     fn walk(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         self.shared.reads.read(|| self.tables.range(&self.runs, bounds, reverse, visit))
+    }
+
+    fn sizes(&self, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
+        if is_empty(&bounds) {
+            return Ok(());
+        }
+        self.shared.reads.read(|| self.tables.sizes(&self.runs, bounds, visit))
     }
 }
 

@@ -19,8 +19,8 @@ impl Tables for Held {
         Ok(())
     }
 
-    fn drop_range(&self, _: Bounds) -> Result<(), Error> {
-        Ok(())
+    fn drop_range(&self, _: Bounds) -> Result<bool, Error> {
+        Ok(true)
     }
 
     fn reclaim(&self, bytes: u64) -> Result<Reclaimed, Error> {

@@ -16,11 +16,11 @@ use watertable_testing::polling::until;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Engine, Items, Reclaimed, Trouble,
+    Engine, Error, Items, Reclaimed, Trouble,
     contract::{CACHE_BYTES, Subject, encryption, span},
     directory::DirectoryLock,
     disk::Disk,
-    fjall::Fjall,
+    fjall::{Fjall, writeback::FREE_BYTES_MIN},
     redb::Redb,
     rounds::Rounds,
     space::FreeBytes,
@@ -34,8 +34,12 @@ const KEPT: [GroupId; 2] = [GroupId(1), GroupId(5)];
 
 /// An item that does not compress. Its key begins with its group.
 fn item(group: GroupId, number: u64) -> (Bytes, Option<Bytes>) {
+    item_of(ITEM_BYTES, group, number)
+}
+
+fn item_of(bytes: u64, group: GroupId, number: u64) -> (Bytes, Option<Bytes>) {
     let key = [&[group.0 as u8][..], &xxh3_64(&number.to_le_bytes()).to_be_bytes()].concat();
-    let parts = (0..ITEM_BYTES / 8).map(|part| xxh3_64(&(number << 32 | part << 8 | group.0).to_le_bytes()));
+    let parts = (0..bytes / 8).map(|part| xxh3_64(&(number << 32 | part << 8 | group.0).to_le_bytes()));
     (key.into(), Some(parts.flat_map(u64::to_le_bytes).collect()))
 }
 
@@ -123,6 +127,46 @@ fn the_space_of_removed_items_returns_also_after_a_crash() {
 }
 
 #[test]
+fn a_removal_returns_the_space_of_items_that_were_deleted_before_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, _) = open_with_space(Engine::Fjall, directory.path());
+    KEPT.iter().for_each(|group| put(&store, *group, 0..10));
+    put(&store, REMOVED[0], 0..400);
+    store.flush().unwrap();
+    let writes = (1..400).map(|number| (item(REMOVED[0], number).0, None)).collect();
+    store.commit(Batch { group: REMOVED[0], state: "state".into(), writes }).unwrap();
+    remove(&store);
+    reclaim(&store);
+    assert!(store.size_bytes() < 40 * ITEM_BYTES, "{}", store.size_bytes());
+    check(&store, 0..10);
+}
+
+#[test]
+fn a_removal_returns_its_part_of_blob_files_once_there_is_room() {
+    const LARGE: u64 = 8000;
+    let directory = tempfile::tempdir().unwrap();
+    let (store, free) = open_with_space(Engine::Fjall, directory.path());
+    // Each round makes one file, of which a quarter is removed later.
+    for round in 0..10 {
+        for (group, count) in [(KEPT[0], 15), (REMOVED[0], 5)] {
+            let writes = (0..count).map(|number| item_of(LARGE, group, round * count + number)).collect();
+            store.commit(Batch { group, state: "state".into(), writes }).unwrap();
+        }
+        store.flush().unwrap();
+    }
+    remove(&store);
+    free.store(FREE_BYTES_MIN + LARGE, Ordering::SeqCst);
+    until("it waiting for room", || store.reclaim().unwrap() != Reclaimed::Partly);
+    assert!(store.has_garbage() && store.trouble().is_none());
+    free.store(u64::MAX, Ordering::SeqCst);
+    reclaim(&store);
+    assert!(store.size_bytes() < 155 * LARGE, "{}", store.size_bytes());
+    for (key, value) in (0..150).map(|number| item_of(LARGE, KEPT[0], number)) {
+        assert!(store.view().unwrap().get(&key).unwrap() == value);
+    }
+}
+
+#[test]
 fn writes_and_views_go_on_while_redb_moves_into_a_copy() {
     let directory = tempfile::tempdir().unwrap();
     let (store, _) = open_with_space(Engine::Redb, directory.path());
@@ -175,6 +219,48 @@ fn a_round_of_redb_waits_for_room() {
     free.store(u64::MAX, Ordering::SeqCst);
     until("the round being stored", || store.trouble().is_none());
     check(&store, 0..10);
+}
+
+#[test]
+fn a_store_that_cannot_merge_stops_flushing_while_it_still_opens() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, free) = open_with_space(Engine::Fjall, directory.path());
+    free.store(0, Ordering::SeqCst);
+    let refused = (0..300).find(|number| {
+        KEPT.iter().for_each(|group| put(&store, *group, *number..number + 1));
+        store.flush().is_err()
+    });
+    assert_eq!(store.trouble(), Some(Trouble::Full));
+    drop(store);
+    let (store, _) = open_with_space(Engine::Fjall, directory.path());
+    check(&store, 0..refused.unwrap_or(300));
+}
+
+#[test]
+fn damage_in_removed_items_does_not_cost_the_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, _) = open_with_space(Engine::Fjall, directory.path());
+    put(&store, REMOVED[0], 0..100);
+    store.flush().unwrap();
+    KEPT.iter().for_each(|group| put(&store, *group, 0..10));
+    let removed = [span(&[REMOVED[0].0 as u8], Some(&[REMOVED[1].0 as u8]))];
+    store.remove_begin(REMOVED[0], &removed).unwrap();
+    drop(store);
+    let table = directory.path().join("engine/keyspaces/1/tables/0");
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[50 * ITEM_BYTES as usize] ^= 1;
+    std::fs::write(table, bytes).unwrap();
+
+    let (store, _) = open_with_space(Engine::Fjall, directory.path());
+    assert!(store.is_damaged());
+    let view = store.view().unwrap();
+    assert!((0..100).all(|number| view.get(&item(REMOVED[0], number).0).unwrap().is_none()));
+    for (key, value) in KEPT.iter().flat_map(|group| (0..10).map(|number| item(*group, number))) {
+        assert!(view.get(&key).unwrap() == value);
+    }
+    let (last, _) = (0..100).map(|number| item(REMOVED[0], number)).max().unwrap();
+    let imported = store.import_begin(GroupId(9), &[span(&last, Some(&[REMOVED[1].0 as u8]))]);
+    assert!(matches!(imported, Err(Error::Corrupt { .. })), "the next start would delete what it imports");
 }
 
 #[test]

@@ -30,7 +30,7 @@ const EMPTY_BATCH_ITEMS: usize = 512;
 /// And how many bytes are read for it, about.
 const EMPTY_BATCH_BYTES: usize = 128 * 1024;
 
-/// Ranges with more bytes than this are emptied by dropping whole tables first.
+/// Ranges with more bytes to read than this are emptied by dropping whole tables first.
 const DROPPED_BYTES_MIN: usize = 32 * 1024 * 1024 / super::batch::SCALE;
 
 /// After each write, a removal pauses for this long for every item and for every KiB that it has read. It then takes
@@ -85,7 +85,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Empties the ranges of all imports and removals that were not finished.
+    /// Empties the ranges of all imports and removals that were not finished. One with damaged files stays hidden: the other
+    /// items may have no copy elsewhere.
     pub(crate) fn recover(&self) -> Result<(), Error> {
         self.hide().clear();
         let mut marks = Vec::new();
@@ -98,8 +99,14 @@ impl Store {
                 return Err(Error::Corrupt { doing: "open", source: Damage::Alien });
             };
             tracing::info!(%group, "completing an import or a removal that was interrupted");
-            self.empty_removed(&ranges, &|| true)?;
-            self.disk.write(Writes::from([(keys::emptying(group), None)]))?;
+            match self.empty_removed(&ranges, &|| true) {
+                Ok(()) => self.disk.write(Writes::from([(keys::emptying(group), None)]))?,
+                Err(error @ Error::Corrupt { .. }) => {
+                    tracing::error!(%group, %error, "items could not be removed, and stay hidden");
+                    self.hide().insert(group, ranges);
+                }
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
@@ -155,48 +162,60 @@ impl Store {
             tracing::warn!(%error, "removed items may keep their space");
         }
         self.removals.fetch_sub(1, Ordering::AcqRel);
-        emptied
+        self.damage.over(emptied)
     }
 
     /// Deletes the items of a hidden range, in several writes; if they are many, most of them at once.
     fn empty(&self, range: &KeyRange, is_garbage: bool, is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
         let to = range.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut bounds = keys::item_bounds(Bound::Included(&range.from), to);
-        let (mut bytes, mut is_dropped) = (0, false);
+        let whole = keys::item_bounds(Bound::Included(&range.from), to);
+        let mut bounds = whole.clone();
+        let (mut read_bytes, mut removed_bytes) = (0, 0);
+        let mut is_dropped = false;
         loop {
-            let (mut writes, before) = (Writes::new(), bytes);
-            self.disk.view().range(bounds.clone(), false, &mut |key, value| {
-                bytes += key.len() + value.len();
+            let mut writes = Writes::new();
+            let (read_before, removed_before) = (read_bytes, removed_bytes);
+            self.disk.view().sizes(bounds.clone(), &mut |key, size| {
+                read_bytes += key.len() + size.read_bytes;
+                removed_bytes += (key.len() + size.bytes) as u64;
                 writes.insert(Bytes::copy_from_slice(key), None);
-                if writes.len() < EMPTY_BATCH_ITEMS && bytes - before < EMPTY_BATCH_BYTES {
+                if writes.len() < EMPTY_BATCH_ITEMS && read_bytes - read_before < EMPTY_BATCH_BYTES {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
                 }
             })?;
-            let Some((last, _)) = writes.last_key_value() else { return Ok(()) };
+            let Some((last, _)) = writes.last_key_value() else { break };
             // Continue after the deleted keys: an LSM would otherwise read all its tombstones again.
             bounds.0 = Bound::Excluded(last.clone());
-            let pause = PAUSE * (writes.len() + (bytes - before) / 1024) as u32;
+            let pause = PAUSE * (writes.len() + (read_bytes - read_before) / 1024) as u32;
             if is_garbage {
-                let more = (bytes - before) as u64;
-                writes.extend([garbage_write(self.garbage.fetch_add(more, Ordering::AcqRel) + more)]);
+                writes.extend([self.add_garbage(removed_bytes - removed_before)]);
             }
             self.disk.write(writes)?;
             if !self.disk.is_in_memory() && !is_urgent() {
                 std::thread::sleep(pause);
             }
-            if bytes > DROPPED_BYTES_MIN && !is_dropped {
-                is_dropped = true;
+            if read_bytes > DROPPED_BYTES_MIN && !is_dropped {
                 // The mark of the import or removal must be durable first: the tables are gone for good.
                 if self.marks_flushed.load(Ordering::Acquire) < self.marks.load(Ordering::Acquire) {
                     self.flush()?;
                 }
-                if let Err(error) = self.disk.drop_range(bounds.clone()) {
+                is_dropped = self.disk.drop_range(bounds.clone()).unwrap_or_else(|error| {
                     tracing::warn!(%error, "many items are deleted one by one");
-                }
+                    true
+                });
             }
         }
+        // Items that were deleted or replaced earlier may still take space.
+        let unseen =
+            if is_garbage { self.disk.stored_bytes(&whole)?.saturating_sub(removed_bytes) } else { 0 };
+        if unseen == 0 { Ok(()) } else { self.disk.write(Writes::from([self.add_garbage(unseen)])) }
+    }
+
+    /// Counts more garbage, and returns the write that stores the sum.
+    fn add_garbage(&self, bytes: u64) -> (Bytes, Option<Bytes>) {
+        garbage_write(self.garbage.fetch_add(bytes, Ordering::AcqRel) + bytes)
     }
 }
 
@@ -267,10 +286,21 @@ impl Items for Store {
     }
 
     fn import_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {
-        self.give_up(group)?;
         let ranges = KeyRange::all(ranges);
-        self.begin(group, ranges.clone())?;
-        ranges.iter().try_for_each(|range| self.empty(range, false, &|| true))
+        let emptied = self.give_up(group).and_then(|()| {
+            // The mark of a removal that damage has kept from ending would later delete the new items.
+            if self.is_damaged() {
+                let unfinished = self.shown().overlapping(&ranges);
+                self.remove_finish(&unfinished, &|| true)?;
+            }
+            self.begin(group, ranges.clone())?;
+            ranges.iter().try_for_each(|range| self.empty(range, false, &|| true))
+        });
+        // The replica would meet the same damage after every start.
+        if let Err(Error::Corrupt { .. }) = emptied {
+            self.condemn()?;
+        }
+        emptied
     }
 
     fn import_chunk(&self, group: GroupId, items: &[(Bytes, Bytes)]) -> Result<(), Error> {

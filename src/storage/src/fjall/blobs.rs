@@ -59,6 +59,12 @@ pub(crate) struct Blobs {
     pub bytes: u64,
 }
 
+/// The number of a blob's file, and the size of its stored value.
+pub(crate) struct Location {
+    pub file: u64,
+    pub bytes: usize,
+}
+
 impl Blobs {
     /// The value that the pointer at `key` leads to.
     pub(crate) fn get(&self, key: &[u8], mut pointer: &[u8]) -> Result<Slice> {
@@ -73,11 +79,11 @@ impl Blobs {
         Ok(value)
     }
 
-    /// The number of the file that a pointer leads into.
-    pub(crate) fn file_of(&self, mut pointer: &[u8]) -> Result<u64> {
+    /// Where a pointer leads.
+    pub(crate) fn locate(&self, mut pointer: &[u8]) -> Result<Location> {
         let handle = Decode::decode_from(&mut pointer)?;
         let _ = || self.cache.get_blob(self.tree, &handle); // gives it its type, which fjall does not export
-        Ok(handle.blob_file_id)
+        Ok(Location { file: handle.blob_file_id, bytes: handle.on_disk_size as usize })
     }
 
     fn open(&self, number: u64) -> Result<Arc<File>> {

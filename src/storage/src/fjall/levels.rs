@@ -13,7 +13,7 @@ use std::{
 
 use ::fjall::{AbstractTree, Keyspace};
 use lsm_tree::{
-    BlobFile, BoxedIterator, InternalValue, KvPair, Result, SeqNo, Slice, Table, ValueType,
+    BlobFile, BoxedIterator, InternalValue, Result, SeqNo, Slice, Table, ValueType,
     file::{BLOBS_FOLDER, TABLES_FOLDER},
     merge::Merger,
     mvcc_stream::MvccStream,
@@ -21,7 +21,13 @@ use lsm_tree::{
 };
 
 use super::blobs::Blobs;
-use crate::batch::Bounds;
+use crate::{
+    batch::{Bounds, SCALE},
+    disk::Size,
+};
+
+/// Merging tables of this size costs no more than a round.
+const SMALL_TABLE_BYTES: u64 = 64 * 1024 * 1024 / SCALE as u64;
 
 /// The tables as of one moment. Their files stay as long as it does.
 #[derive(Default)]
@@ -122,30 +128,49 @@ impl Levels {
         Ok(self.blob_bytes().saturating_sub(referenced))
     }
 
-    /// Whether the store is mostly blobs, and its middle levels may have replaced or deleted an eighth of them. That shows only
-    /// when levels are merged, and fjall does that by the size of their tables, in which a blob hardly counts.
+    /// Whether the store is mostly blobs, and an eighth of them may be deleted, or replaced in the middle levels. That shows only
+    /// when levels are merged, and fjall does that by the number and size of their tables, in which a blob hardly counts.
     pub(crate) fn may_hide_blob_garbage(&self) -> Result<bool> {
         if self.blob_bytes() <= self.size_bytes() / 2 {
             return Ok(false);
         }
         let blob_bytes = self.middle.iter().map(Table::referenced_blob_bytes).sum::<Result<u64>>()?;
-        let deletions: u64 = self.middle.iter().map(Table::tombstone_count).sum();
+        let deletions: u64 = self.tables().map(Table::tombstone_count).sum();
         let keys: u64 = self.tables().map(|table| table.metadata.item_count).sum();
-        Ok(blob_bytes > self.size_bytes() / 8 || deletions > keys / 8)
+        // A deletion does not tell what it deletes. Where a look is cheap, each is taken for that of a blob.
+        let suspects = if self.table_bytes() <= SMALL_TABLE_BYTES {
+            keys.min(self.blob_files().map(BlobFile::len).sum())
+        } else {
+            keys
+        };
+        Ok(blob_bytes > self.size_bytes() / 8 || deletions > suspects / 8)
+    }
+
+    pub(crate) fn table_bytes(&self) -> u64 {
+        self.sizes.iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// The size of tables and blobs.
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.sizes.iter().map(|(_, bytes)| bytes).sum::<u64>() + self.blob_bytes()
+        self.table_bytes() + self.blob_bytes()
     }
 
-    /// Follows an entry of a table to its blob, if it has one.
-    fn resolve(&self, InternalValue { key, value }: InternalValue) -> Result<KvPair> {
-        let value = match &self.blobs {
-            Some(blobs) if key.value_type == ValueType::Indirection => blobs.get(&key.user_key, &value)?,
-            _ => value,
-        };
-        Ok((key.user_key, value))
+    /// The value of an entry of a table, which may be in a blob.
+    pub(crate) fn value_of(&self, InternalValue { key, value }: InternalValue) -> Result<Slice> {
+        match &self.blobs {
+            Some(blobs) if key.value_type == ValueType::Indirection => blobs.get(&key.user_key, &value),
+            _ => Ok(value),
+        }
+    }
+
+    /// Its size as it is stored. Reads no blob.
+    pub(crate) fn size_of(&self, InternalValue { key, value }: &InternalValue) -> Result<Size> {
+        match &self.blobs {
+            Some(blobs) if key.value_type == ValueType::Indirection => {
+                Ok(Size { bytes: blobs.locate(value)?.bytes, read_bytes: value.len() })
+            }
+            _ => Ok(Size::of(value)),
+        }
     }
 
     /// How many tables a read may have to look into. It rises while merges are behind.
@@ -155,13 +180,16 @@ impl Levels {
 
     /// The value at `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Slice>> {
-        self.find(key)?.map(|found| Ok(self.resolve(found)?.1)).transpose()
+        self.find(key)?.map(|found| self.value_of(found)).transpose()
     }
 
     /// The number of the file that has the value at `key`, if that is a blob.
     pub(crate) fn blob_file_of(&self, key: &[u8]) -> Result<Option<u64>> {
         let pointer = self.find(key)?.filter(|found| found.key.value_type == ValueType::Indirection);
-        pointer.zip(self.blobs.as_ref()).map(|(pointer, blobs)| blobs.file_of(&pointer.value)).transpose()
+        pointer
+            .zip(self.blobs.as_ref())
+            .map(|(pointer, blobs)| Ok(blobs.locate(&pointer.value)?.file))
+            .transpose()
     }
 
     fn find(&self, key: &[u8]) -> Result<Option<InternalValue>> {
@@ -175,8 +203,26 @@ impl Levels {
         Ok(None)
     }
 
-    /// The keys and values of a range.
-    pub(crate) fn range(&self, (from, to): &Bounds) -> impl DoubleEndedIterator<Item = Result<KvPair>> + '_ {
+    /// The keys of a range, and their entries.
+    pub(crate) fn range(
+        &self,
+        bounds: &Bounds,
+    ) -> impl DoubleEndedIterator<Item = Result<(Slice, InternalValue)>> + '_ {
+        let newest = MvccStream::new(Merger::new(self.entries(bounds)));
+        newest
+            .filter(|found| !found.as_ref().is_ok_and(|found| found.is_tombstone()))
+            .map(|found| found.map(|found| (found.key.user_key.clone(), found)))
+    }
+
+    /// The size of all versions of the keys of a range. Reads its tables, but no blobs.
+    pub(crate) fn stored_bytes(&self, bounds: &Bounds) -> Result<u64> {
+        let bytes =
+            |entry: InternalValue| Ok((entry.key.user_key.len() + self.size_of(&entry)?.bytes) as u64);
+        self.entries(bounds).into_iter().flatten().map(|entry| bytes(entry?)).sum()
+    }
+
+    /// The entries of a range in each run.
+    fn entries(&self, (from, to): &Bounds) -> Vec<BoxedIterator<'_>> {
         let bounds = (from.clone().map(Slice::from), to.clone().map(Slice::from));
         let (from, to) = (from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]));
         let runs = self.runs.iter().map(|run| within(run, from, to)).filter(|tables| !tables.is_empty());
@@ -184,10 +230,7 @@ impl Levels {
             let bounds = bounds.clone();
             Box::new(tables.iter().flat_map(move |table| table.range(bounds.clone()))) as BoxedIterator<'_>
         });
-        let newest = MvccStream::new(Merger::new(runs.collect()));
-        newest
-            .filter(|found| !found.as_ref().is_ok_and(|found| found.is_tombstone()))
-            .map(|found| self.resolve(found?))
+        runs.collect()
     }
 }
 

@@ -23,10 +23,16 @@ use lsm_tree::{
 use super::{
     blobs, failed,
     levels::Published,
+    relocation::{ROOM_FACTOR, Relocation, Threshold},
     writeback::{FREE_BYTES_MIN, Writeback},
 };
 use crate::{Error, Reclaimed, Trouble, batch::SCALE, space::FreeBytes};
 
+/// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
+/// round waits for merging.
+const UNMERGED_TABLES_MAX: usize = 12;
+/// The same while all tables are merged to collect blobs, which takes long in a large store.
+const COLLECTING_TABLES_MAX: usize = 64;
 /// Target size of a table.
 const TABLE_BYTES: u64 = 32 * 1024 * 1024 / SCALE as u64;
 /// About how much of a level one merge rewrites at most: a level is ten times as large as the one above it.
@@ -79,6 +85,8 @@ struct State {
     /// The bytes of blobs that no table pointed to after the last merge.
     blob_garbage: u64,
     is_collecting: bool,
+    /// The unmerged tables that have piled up during the last collection. Rounds do not wait for all of them to be merged.
+    backlog: usize,
     /// The free space that the next collection of blobs waits for.
     collect_needs: u64,
     trouble: Option<Trouble>,
@@ -134,8 +142,9 @@ impl Merger {
         }
         if state.asked.is_none() {
             let is_starved = garbage_bytes == state.starved_garbage && free_bytes < state.reclaim_needs;
-            let size_bytes: u64 = levels.sizes.iter().map(|(_, bytes)| bytes).sum();
-            if is_starved || size_bytes.min(LEVEL_PART_BYTES) > garbage_bytes.saturating_mul(REWRITTEN_MAX) {
+            if is_starved
+                || levels.table_bytes().min(LEVEL_PART_BYTES) > garbage_bytes.saturating_mul(REWRITTEN_MAX)
+            {
                 return Reclaimed::Later;
             }
             state.asked = Some(garbage_bytes);
@@ -157,6 +166,12 @@ impl Merger {
     /// Whether ordinary merges wait for a collection of blobs.
     pub(crate) fn is_collecting(&self) -> bool {
         self.shared.state().is_collecting
+    }
+
+    /// With more unmerged tables than this, a round waits.
+    pub(crate) fn unmerged_max(&self) -> usize {
+        let state = self.shared.state();
+        if state.is_collecting { COLLECTING_TABLES_MAX } else { UNMERGED_TABLES_MAX + state.backlog }
     }
 
     /// Why ordinary merges fail.
@@ -212,7 +227,9 @@ impl Shared {
         let merged = self.compact(strategy());
         let mut state = self.state();
         let Err((error, written_bytes)) = merged else {
-            state.is_due |= self.levels.get().version != before;
+            let levels = self.levels.get();
+            state.is_due |= levels.version != before;
+            state.backlog = state.backlog.min(levels.unmerged.saturating_sub(UNMERGED_TABLES_MAX));
             state.merge_needs = 0;
             state.trouble.take_if(|trouble| *trouble == Trouble::Full);
             return true;
@@ -243,6 +260,7 @@ impl Shared {
             }
             (upper, merged) = (to, self.compact(Arc::new(PullDown(from, to))));
         }
+        let merged = merged.and_then(|()| self.reclaim_blobs(garbage_bytes));
         let mut state = self.state();
         (state.asked, state.is_due, state.merge_needs) = (None, true, 0);
         let Err((error, written_bytes)) = merged else {
@@ -261,6 +279,33 @@ impl Shared {
         false
     }
 
+    /// Moves live values out of the blob files that they share with removed ones, until that has freed as much as was removed.
+    fn reclaim_blobs(&self, mut garbage_bytes: u64) -> Result<(), Failure> {
+        loop {
+            let levels = self.levels.get();
+            let wanted_bytes = garbage_bytes.min(self.state().blob_garbage);
+            if levels.table_bytes() >= wanted_bytes.saturating_mul(REWRITTEN_MAX) {
+                return Ok(());
+            }
+            let with_room = Relocation::plan(levels, Threshold::Eighth, u64::MAX);
+            if with_room.map_err(|error| (failed("count blobs")(error.into()), 0))?.is_none() {
+                return Ok(());
+            }
+            let Some(mut emptied) = self.writeback.relocation(Threshold::Eighth).map(Relocation::into_files)
+            else {
+                return Err(lacks_room(ROOM_FACTOR * blobs::FILE_BYTES));
+            };
+            self.merge_all(Threshold::Eighth)?;
+            for file in self.levels.get().blob_files() {
+                emptied.remove(&file.id());
+            }
+            if emptied.is_empty() {
+                return Err(lacks_room(ROOM_FACTOR * blobs::FILE_BYTES)); // the room has gone since the plan
+            }
+            garbage_bytes = garbage_bytes.saturating_sub(emptied.values().sum());
+        }
+    }
+
     /// Merges all tables at once if much of the store may be garbage in blob files. Keys are hashed, so many tables point into each
     /// file, and ordinary merges may not reach them all for long.
     fn collect_blobs(&self) {
@@ -268,11 +313,8 @@ impl Shared {
         if self.free_bytes.get() < collect_needs || !self.is_worth_collecting(before) {
             return;
         }
-        self.state().is_collecting = true;
-        let merge = || Ok(self.keyspace.tree.major_compact(TABLE_BYTES, ALL_VERSIONS)?);
-        let merged = self.change("collect blobs", merge).and_then(|()| self.drop_dead_blobs());
+        let merged = self.merge_all(Threshold::Half);
         let mut state = self.state();
-        state.is_collecting = false;
         state.is_due |= state.blob_garbage != before;
         state.collect_needs = 0;
         if let Err((error, written_bytes)) = merged
@@ -288,7 +330,25 @@ impl Shared {
         let levels = self.levels.get();
         // The ordinary merges report a table that cannot be read.
         levels.may_hide_blob_garbage().unwrap_or(false)
-            || (garbage_bytes > levels.size_bytes() / 2 && self.writeback.relocation().is_some())
+            || (garbage_bytes > levels.size_bytes() / 2
+                && self.writeback.relocation(Threshold::Half).is_some())
+    }
+
+    fn merge_all(&self, threshold: Threshold) -> Result<(), Failure> {
+        // It writes all tables anew. To find out by trying would take the room of the log.
+        let table_bytes = self.levels.get().table_bytes();
+        if self.free_bytes.get() < needs(table_bytes) {
+            return Err(lacks_room(table_bytes));
+        }
+        self.state().is_collecting = true;
+        self.writeback.set_threshold(threshold);
+        let merge = || Ok(self.keyspace.tree.major_compact(TABLE_BYTES, ALL_VERSIONS)?);
+        let merged = self.change("collect blobs", merge).and_then(|()| self.drop_dead_blobs());
+        self.writeback.set_threshold(Threshold::default());
+        let mut state = self.state();
+        state.is_collecting = false;
+        state.backlog = self.levels.get().unmerged.min(COLLECTING_TABLES_MAX);
+        merged
     }
 
     fn compact(&self, strategy: Arc<dyn CompactionStrategy>) -> Result<(), Failure> {
@@ -364,6 +424,11 @@ impl Shared {
         }
         Ok(bytes)
     }
+}
+
+/// The failure of a collection of blobs that was not begun, because it would write so much.
+fn lacks_room(bytes: u64) -> Failure {
+    (Error::Io { doing: "collect blobs", source: io::ErrorKind::StorageFull.into() }, bytes)
 }
 
 /// The free space with which a merge is worth another try, after it has failed with so much written.

@@ -2,10 +2,7 @@
 //!
 //! fjall can do that itself, but without a limit: after many deletions, every merge could need more room than the disk has.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use lsm_tree::Result;
 
@@ -14,11 +11,33 @@ use crate::batch::SCALE;
 
 /// A merge may move this much, or as much as the store has in tables, if that is more.
 const BUDGET_BYTES_MIN: u64 = 384 * 1024 * 1024 / SCALE as u64;
+/// It needs so many times the room of what it moves.
+pub(crate) const ROOM_FACTOR: u64 = 4;
+
+/// How much of a file must be garbage for its live blobs to be moved.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Threshold {
+    #[default]
+    Half,
+    /// After a removal, whose space is expected back.
+    Eighth,
+}
+
+impl Threshold {
+    fn is_reached(self, file: &Candidate) -> bool {
+        let divisor = match self {
+            Self::Half => 2,
+            Self::Eighth => 8,
+        };
+        divisor * file.bytes.saturating_sub(file.live_bytes) >= file.bytes
+    }
+}
 
 /// The blob files that one merge empties, as far as its tables point into them.
 pub(crate) struct Relocation {
     levels: Arc<Levels>,
-    files: BTreeSet<u64>,
+    /// The garbage in each of them, by number.
+    files: BTreeMap<u64, u64>,
 }
 
 /// A blob file that has garbage.
@@ -30,16 +49,21 @@ struct Candidate {
 
 impl Relocation {
     /// `None`: no file is worth it, or there is no room. Reads the disk for each table and file.
-    pub(crate) fn plan(levels: Arc<Levels>, room_bytes: u64) -> Result<Option<Self>> {
-        let table_bytes = levels.size_bytes() - levels.blob_bytes();
-        let files = choose(candidates(&levels)?, table_bytes.max(BUDGET_BYTES_MIN).min(room_bytes / 4));
+    pub(crate) fn plan(levels: Arc<Levels>, threshold: Threshold, room_bytes: u64) -> Result<Option<Self>> {
+        let budget_bytes = levels.table_bytes().max(BUDGET_BYTES_MIN).min(room_bytes / ROOM_FACTOR);
+        let files = choose(candidates(&levels)?, threshold, budget_bytes);
         Ok((!files.is_empty()).then_some(Self { levels, files }))
     }
 
     /// Whether the blob at a key is to be moved. A merge does not tell where that is, so the newest one counts. If the merge has
     /// an older one, moving it does no harm.
     pub(crate) fn includes(&self, key: &[u8]) -> Result<bool> {
-        Ok(self.levels.blob_file_of(key)?.is_some_and(|number| self.files.contains(&number)))
+        Ok(self.levels.blob_file_of(key)?.is_some_and(|number| self.files.contains_key(&number)))
+    }
+
+    /// Those files, and the garbage in each.
+    pub(crate) fn into_files(self) -> BTreeMap<u64, u64> {
+        self.files
     }
 }
 
@@ -65,13 +89,13 @@ fn candidates(levels: &Levels) -> Result<Vec<Candidate>> {
     Ok(candidates)
 }
 
-/// The emptiest of the files that are at least half garbage, while their live blobs fit the budget.
-fn choose(mut candidates: Vec<Candidate>, mut budget_bytes: u64) -> BTreeSet<u64> {
-    candidates.retain(|file| 2 * file.live_bytes <= file.bytes);
+/// The emptiest of the files that have enough garbage, while their live blobs fit the budget.
+fn choose(mut candidates: Vec<Candidate>, threshold: Threshold, mut budget_bytes: u64) -> BTreeMap<u64, u64> {
+    candidates.retain(|file| threshold.is_reached(file));
     candidates.sort_by_key(|file| 1000 * file.live_bytes / file.bytes.max(1));
     let fitting = candidates.iter().map_while(|file| {
         budget_bytes = budget_bytes.checked_sub(file.live_bytes)?;
-        Some(file.number)
+        Some((file.number, file.bytes - file.live_bytes))
     });
     fitting.collect()
 }
@@ -85,7 +109,7 @@ mod tests {
         let chosen = |budget| {
             let files =
                 [50, 51, 10, 30].map(|live_bytes| Candidate { number: live_bytes, bytes: 100, live_bytes });
-            Vec::from_iter(choose(files.into(), budget))
+            Vec::from_iter(choose(files.into(), Threshold::Half, budget).into_keys())
         };
         assert_eq!([1000, 89, 9].map(chosen), [vec![10, 30, 50], vec![10, 30], vec![]]);
     }

@@ -11,7 +11,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -25,7 +25,10 @@ use lsm_tree::{
     file::{BLOBS_FOLDER, TABLES_FOLDER},
 };
 
-use super::{levels::Published, relocation::Relocation};
+use super::{
+    levels::Published,
+    relocation::{Relocation, Threshold},
+};
 use crate::{batch::SCALE, space::FreeBytes};
 
 /// A table is synced whenever this much has been added to it.
@@ -48,6 +51,8 @@ pub(crate) struct Writeback {
     directory: Arc<OnceLock<PathBuf>>,
     levels: Published,
     is_stopping: Arc<AtomicBool>,
+    /// That of the next merge.
+    threshold: Arc<Mutex<Threshold>>,
     free_bytes: FreeBytes,
 }
 
@@ -65,7 +70,13 @@ pub(crate) struct Steps {
 
 impl Writeback {
     pub(crate) fn new(levels: Published, free_bytes: FreeBytes) -> Self {
-        Self { directory: Arc::default(), levels, is_stopping: Arc::default(), free_bytes }
+        Self {
+            directory: Arc::default(),
+            levels,
+            is_stopping: Arc::default(),
+            threshold: Arc::default(),
+            free_bytes,
+        }
     }
 
     /// Begins to sync the tables of the keyspace at `path`.
@@ -88,10 +99,14 @@ impl Writeback {
         File::open(self.directory.get().expect("the store is open").join(BLOBS_FOLDER))
     }
 
+    pub(crate) fn set_threshold(&self, threshold: Threshold) {
+        *self.threshold.lock().unwrap_or_else(PoisonError::into_inner) = threshold;
+    }
+
     /// The blobs that a merge would move now.
-    pub(crate) fn relocation(&self) -> Option<Relocation> {
-        let planned =
-            Relocation::plan(self.levels.get(), self.free_bytes.get().saturating_sub(FREE_BYTES_MIN));
+    pub(crate) fn relocation(&self, threshold: Threshold) -> Option<Relocation> {
+        let room_bytes = self.free_bytes.get().saturating_sub(FREE_BYTES_MIN);
+        let planned = Relocation::plan(self.levels.get(), threshold, room_bytes);
         planned.inspect_err(|error| tracing::warn!(%error, "old values keep their space for now")).ok()?
     }
 
@@ -170,7 +185,8 @@ impl Factory for Writeback {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(Merge { steps: self.steps(), relocation: self.relocation(), blobs_folder: None })
+        let threshold = *self.threshold.lock().unwrap_or_else(PoisonError::into_inner);
+        Box::new(Merge { steps: self.steps(), relocation: self.relocation(threshold), blobs_folder: None })
     }
 }
 
