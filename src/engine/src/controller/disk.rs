@@ -26,7 +26,8 @@ async fn check(node: &Node, interval: Duration) {
     loop {
         ticks.tick().await;
         let trouble = node.items().trouble();
-        let is_starved = trouble == Some(Trouble::Full);
+        // A damaged store may no longer merge, and then at last takes no more flushes.
+        let is_starved = trouble == Some(Trouble::Full) || (trouble.is_some() && node.items().is_behind());
         node.log().reserve(if is_starved { u64::MAX } else { node.items().reserve_bytes() });
         if let Some(Trouble::Failed(reason)) = trouble
             && !has_failed

@@ -22,9 +22,25 @@ pub(super) struct Cut {
     pub retention: Duration,
 }
 
+/// What decides about a cut.
+struct CutView {
+    group: GroupId,
+    index: u64,
+    /// Where the log is cut already.
+    floor: Option<u64>,
+    /// How far it can be cut without a flush.
+    limit: Option<u64>,
+    /// How long the rest may wait.
+    timeout: Duration,
+}
+
 /// The cuts that wait for a flush.
 #[derive(Default)]
-pub(super) struct Flushes(BTreeMap<GroupId, Wait>);
+pub(super) struct Flushes {
+    waits: BTreeMap<GroupId, Wait>,
+    /// Since when the store's work in the background has been failing.
+    troubled_since: Option<Instant>,
+}
 
 #[derive(Clone, Copy)]
 struct Wait {
@@ -56,30 +72,57 @@ impl Flushes {
         Vec::new()
     }
 
-    /// `None`: a flush is due. The waits then stay as they are, in case it fails.
+    /// `None`: a flush is due.
     async fn without_flush(&mut self, node: &Node, cuts: &[Cut]) -> Option<Vec<Cut>> {
         let states = flushed_states(node, cuts).await?;
-        let log_bytes = node.metrics().log_bytes();
-        let mut waits = BTreeMap::new();
-        let mut permitted = Vec::new();
-        for (cut, state) in cuts.iter().zip(states) {
+        let pause = self.pause(node.items().trouble().is_some());
+        let views = cuts.iter().zip(states).map(|(cut, flushed)| {
             let group = cut.replica.group.id();
-            let limit = cut_limit(&state);
-            if limit < Some(cut.index) {
-                let begun = self.0.get(&group).copied().filter(|wait| wait.limit == limit);
+            CutView {
+                group,
+                index: cut.index,
+                floor: node.shared.log.state(group).and_then(|log| log.floor).map(|floor| floor.index),
+                limit: cut_limit(&flushed),
+                timeout: timeout(node, cut, &flushed, pause),
+            }
+        });
+        let indexes = self.decide(views, node.metrics().log_bytes())?;
+        Some(
+            cuts.iter()
+                .zip(indexes)
+                .filter_map(|(cut, index)| Some(Cut { index: index?, ..cut.clone() }))
+                .collect(),
+        )
+    }
+
+    /// The least time between forced flushes. A store that cannot merge takes only so many, which are needed for deleting tables.
+    /// So the pause grows with the trouble: a day of it has about 50 flushes, and a year 80.
+    fn pause(&mut self, is_troubled: bool) -> Duration {
+        self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or_else(Instant::now));
+        self.troubled_since.map_or(Duration::ZERO, |since| since.elapsed() / 5)
+    }
+
+    /// Where each log is cut now, if at all. `None`: a flush is due. The waits then stay as they are, in case it fails.
+    fn decide(
+        &mut self,
+        cuts: impl IntoIterator<Item = CutView>,
+        log_bytes: u64,
+    ) -> Option<Vec<Option<u64>>> {
+        let mut waits = BTreeMap::new();
+        let mut indexes = Vec::new();
+        for CutView { group, index, floor, limit, timeout } in cuts {
+            if limit < Some(index) {
+                let begun = self.waits.get(&group).copied().filter(|wait| wait.limit == limit);
                 let wait = begun.unwrap_or(Wait { limit, since: Instant::now(), log_bytes });
-                if wait.is_over(timeout(node, cut, &state), log_bytes) {
+                if wait.is_over(timeout, log_bytes) {
                     return None;
                 }
                 waits.insert(group, wait);
             }
-            let floor = node.shared.log.state(group).and_then(|log| log.floor).map(|floor| floor.index);
-            if let Some(limit) = limit.filter(|_| limit > floor) {
-                permitted.push(Cut { index: cut.index.min(limit), ..cut.clone() });
-            }
+            indexes.push(limit.min(Some(index)).filter(|index| Some(*index) > floor));
         }
-        self.0 = waits;
-        Some(permitted)
+        self.waits = waits;
+        Some(indexes)
     }
 }
 
@@ -101,7 +144,7 @@ fn cut_limit(state: &PartitionState) -> Option<u64> {
 }
 
 /// How long a cut may wait.
-fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState) -> Duration {
+fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) -> Duration {
     let state = cut.replica.state.borrow().clone();
     let shards = |state: &PartitionState| (state.newest_stream_ms, state.shards.len());
     let may_be_discarded = shards(&state) != shards(flushed);
@@ -111,12 +154,14 @@ fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState) -> Duration {
     let is_awaited = node.is_encrypted() && cut_limit(flushed).is_none();
     // An older version that rebuilds a replica needs the sender's floor to be as high as its own.
     let has_older_nodes = node.catalog().format < format::COMPRESSION;
-    if node.shared.log.is_full() || has_older_nodes || may_be_discarded || may_rest || is_awaited {
+    if may_be_discarded {
         Duration::ZERO
+    } else if node.shared.log.is_full() || has_older_nodes || may_rest || is_awaited {
+        pause
     } else if state.shards.is_empty() {
-        node.items().flush_delay()
+        pause.max(node.items().flush_delay())
     } else {
-        node.items().flush_delay().min(cut.retention / 2)
+        pause.max(node.items().flush_delay().min(cut.retention / 2))
     }
 }
 
@@ -135,13 +180,47 @@ mod tests {
         assert_eq!([Some(90), Some(20), None].map(limit), [Some(50), Some(20), None]);
     }
 
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Decides about a cut at 50, of a log that is cut at 10.
+    fn decide(flushes: &mut Flushes, limit: Option<u64>, log_bytes: u64) -> Option<Option<u64>> {
+        let cut = CutView { group: GroupId(1), index: 50, floor: Some(10), limit, timeout: TIMEOUT };
+        flushes.decide([cut], log_bytes).map(|indexes| indexes[0])
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn a_wait_ends_with_its_timeout_or_with_much_log() {
-        let timeout = Duration::from_secs(60);
-        let wait = Wait { limit: None, since: Instant::now(), log_bytes: 7 };
-        assert!(!wait.is_over(timeout, WAIT_BYTES_MAX));
-        assert!(wait.is_over(timeout, WAIT_BYTES_MAX + 7));
-        tokio::time::advance(timeout).await;
-        assert!(wait.is_over(timeout, 7));
+    async fn a_log_is_cut_only_as_far_as_its_items_are_flushed() {
+        let cuts =
+            [None, Some(10), Some(20), Some(90)].map(|limit| decide(&mut Flushes::default(), limit, 0));
+        assert_eq!(cuts, [None, None, Some(20), Some(50)].map(Some));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_day_of_trouble_has_few_flushes() {
+        let mut flushes = Flushes::default();
+        let (mut count, mut limit) = (0, 10);
+        for _ in 0..24 * 60 {
+            let timeout = flushes.pause(true);
+            let cut =
+                CutView { group: GroupId(1), index: u64::MAX, floor: None, limit: Some(limit), timeout };
+            if flushes.decide([cut], 0).is_none() {
+                count += 1;
+                limit += 1;
+            }
+            tokio::time::advance(Duration::from_secs(60)).await;
+        }
+        assert!((10..50).contains(&count), "{count}");
+        assert_eq!(flushes.pause(false), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_ends_with_its_timeout_or_with_much_log_and_begins_anew_after_a_flush() {
+        let mut flushes = Flushes::default();
+        assert_eq!(decide(&mut flushes, Some(10), 7), Some(None));
+        assert_eq!(decide(&mut flushes, Some(10), WAIT_BYTES_MAX), Some(None));
+        assert_eq!(decide(&mut flushes, Some(10), WAIT_BYTES_MAX + 7), None);
+        tokio::time::advance(TIMEOUT).await;
+        assert_eq!(decide(&mut flushes, Some(10), 7), None);
+        assert_eq!(decide(&mut flushes, Some(20), 7), Some(Some(20)));
     }
 }
