@@ -62,6 +62,12 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} hangs or is slow"
           description: "Other nodes take over where they can. See docs/recovery.md, A slow or hung disk."
+      - alert: WatertableItemsDamaged
+        expr: watertable_storage_damaged == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "the item store of {{ $labels.instance }} is damaged"
+          description: "The node has the last live replica of a partition. See docs/recovery.md, Corruption."
       - alert: WatertableLinkCut
         expr: watertable_cluster_links_cut > 0
         for: 1m

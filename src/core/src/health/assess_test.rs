@@ -225,6 +225,16 @@ fn a_node_that_throttles_is_a_warning() {
 }
 
 #[test]
+fn a_damaged_item_store_is_critical() {
+    let catalog = cluster(3);
+    let mut view = known(&catalog, &[1, 2, 3]);
+    view.reports.entry(NodeId(2)).or_default().is_damaged = true;
+    let health = assess(&catalog, &view);
+    assert_eq!(texts(&health), ["The item store of node 2 (n2:1) is damaged: some items may be unreadable."]);
+    assert_eq!(health.state(), "critical");
+}
+
+#[test]
 fn a_join_that_names_another_cluster_is_a_warning() {
     let catalog = cluster(3);
     let mut view = known(&catalog, &[1, 2, 3]);

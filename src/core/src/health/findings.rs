@@ -29,6 +29,7 @@ pub(crate) fn of(
     findings.extend(of_catalog.first().and_then(|group| describer.of_catalog(group)));
     findings.extend(describer.leader_finding());
     findings.extend(describer.node_findings());
+    findings.extend(describer.damage_findings());
     findings.extend(describer.stall_findings(groups));
     findings.extend(describer.link_findings());
     findings.extend(describer.overload_finding());
@@ -234,6 +235,18 @@ impl Describer<'_> {
             }
         }
         findings
+    }
+
+    /// A node with a damaged item store stops by itself, unless it has the last replica of a partition.
+    fn damage_findings(&self) -> Vec<Finding> {
+        let advice = "Start the other nodes, if there are any. Otherwise check the disk, and restore the tables or export them \
+                      to a new node.";
+        let describe = |(node, _): (&NodeId, _)| {
+            let text =
+                format!("The item store of {} is damaged: some items may be unreadable.", self.name(*node));
+            finding(Severity::Critical, text, advice)
+        };
+        self.view.reports.iter().filter(|(_, report)| report.is_damaged).map(describe).collect()
     }
 
     /// Disks that hang or are slow, and the tables that cannot do without them.

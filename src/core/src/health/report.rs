@@ -14,6 +14,9 @@ pub struct NodeReport {
     /// Whether its disk hangs or is slow.
     #[serde(default)]
     pub is_stalled: bool,
+    /// Whether it has found damage in its item store.
+    #[serde(default)]
+    pub is_damaged: bool,
     /// The nodes that it reaches only through another.
     #[serde(default)]
     pub cut_off: BTreeSet<NodeId>,

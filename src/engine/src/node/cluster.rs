@@ -234,6 +234,11 @@ impl Node {
         let help = "Nodes that this one reaches only through another.";
         plain("cluster_links_cut", help, self.shared.peers.cut_off().len() as u64);
         plain("storage_items_bytes", "Disk taken by the items.", self.shared.items.size_bytes());
+        plain(
+            "storage_damaged",
+            "1 once damage was found in the item store.",
+            u64::from(self.shared.items.is_damaged()),
+        );
         let help =
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.";
         duration_gauge(&mut out, "clock_jump", help, &unlabelled(self.shared.clock.jump_ms().unsigned_abs()));
@@ -293,6 +298,7 @@ impl NodeRequest for GetCondition {
         NodeReport {
             is_full: node.shared.log.is_full(),
             is_stalled: node.shared.peers.is_stalled(node.id()),
+            is_damaged: node.shared.items.is_damaged(),
             cut_off: node.shared.peers.cut_off(),
             is_throttling: node.metrics().is_throttling(),
             foreign_joins: node.shared.foreign_joins.addresses(),
