@@ -113,6 +113,8 @@ struct Progress {
     asked: u64,
     begun: u64,
     ended: u64,
+    /// How many have failed.
+    failures: u64,
     /// Why the last round failed, if it did.
     failed: Option<Error>,
     /// What that means for the node. It stays when a caller has taken the error.
@@ -231,9 +233,16 @@ impl<T: Tables> Disk for Rounds<T> {
         progress.asked = progress.asked.max(needed);
         progress.failed = None;
         self.shared.changed.notify_all();
-        let wait = |progress: &mut Progress| progress.ended < needed && progress.failed.is_none();
-        let waited = self.shared.changed.wait_while(progress, wait);
-        waited.unwrap_or_else(PoisonError::into_inner).outcome()
+        let failures = progress.failures;
+        let wait = |progress: &mut Progress| progress.ended < needed && progress.failures == failures;
+        let mut progress =
+            self.shared.changed.wait_while(progress, wait).unwrap_or_else(PoisonError::into_inner);
+        if progress.ended >= needed {
+            return Ok(());
+        }
+        // Only one of the callers gets the round's own error. If the others waited for theirs, they would pile up.
+        progress.outcome()?;
+        Err(Error::Io { doing: "flush", source: std::io::Error::other("the items could not be written") })
     }
 
     fn flush_delay(&self) -> Duration {
@@ -316,6 +325,7 @@ impl<T: Tables> Shared<T> {
                 Err(error) => {
                     tracing::error!(%error, "could not write items to disk; they stay in memory");
                     progress.failed = Some(error);
+                    progress.failures += 1;
                     progress.asked += 1;
                 }
             }

@@ -8,6 +8,7 @@ use super::*;
 struct Held {
     begun: mpsc::SyncSender<()>,
     released: Mutex<mpsc::Receiver<()>>,
+    is_full: bool,
 }
 
 impl Tables for Held {
@@ -16,7 +17,8 @@ impl Tables for Held {
     fn store(&self, _: &Runs, _: &dyn Fn() -> Urgency) -> Result<(), Error> {
         let _ = self.begun.try_send(());
         let _ = self.released.lock().unwrap().recv();
-        Ok(())
+        let full = Error::Io { doing: "write", source: std::io::ErrorKind::StorageFull.into() };
+        if self.is_full { Err(full) } else { Ok(()) }
     }
 
     fn drop_range(&self, _: Bounds) -> Result<bool, Error> {
@@ -58,9 +60,9 @@ fn a_store_whose_round_hangs_is_behind_and_still_takes_marks() {
     let (begun, has_begun) = mpsc::sync_channel(1);
     let (release, released) = mpsc::sync_channel(0);
     let lock = DirectoryLock::take(folder.path()).unwrap();
+    let tables = Held { begun, released: released.into(), is_full: false };
     // In this order, so that a failed assertion ends the round before the store waits for it.
-    let (rounds, release) =
-        (Rounds::new(Held { begun, released: released.into() }, lock.into()).unwrap(), release);
+    let (rounds, release) = (Rounds::new(tables, lock.into()).unwrap(), release);
     let writes = |key: u8, bytes| Writes::from([(vec![key].into(), Some(vec![0; bytes].into()))]);
     rounds.write(writes(0, COLLECTED_BYTES)).unwrap();
     has_begun.recv().unwrap();
@@ -71,6 +73,21 @@ fn a_store_whose_round_hangs_is_behind_and_still_takes_marks() {
     drop(release);
     rounds.flush().unwrap();
     assert!(!rounds.is_behind());
+}
+
+#[test]
+fn a_failed_round_ends_all_flushes_that_wait() {
+    const CALLERS: u64 = 30;
+    let folder = tempfile::tempdir().unwrap();
+    let tables = Held { begun: mpsc::sync_channel(1).0, released: mpsc::channel().1.into(), is_full: true };
+    let rounds = Rounds::new(tables, DirectoryLock::take(folder.path()).unwrap().into()).unwrap();
+    rounds.write(Writes::from([("key".into(), None)])).unwrap();
+    std::thread::scope(|scope| {
+        for _ in 0..CALLERS {
+            scope.spawn(|| assert!(rounds.flush().is_err()));
+        }
+    });
+    assert!(rounds.shared.progress().begun < CALLERS);
 }
 
 #[test]
