@@ -79,7 +79,8 @@ fn a_store_whose_round_hangs_is_behind_and_still_takes_marks() {
 fn a_failed_round_ends_all_flushes_that_wait() {
     const CALLERS: u64 = 30;
     let folder = tempfile::tempdir().unwrap();
-    let tables = Held { begun: mpsc::sync_channel(1).0, released: mpsc::channel().1.into(), is_full: true };
+    let tables =
+        Held { begun: mpsc::sync_channel(1).0, released: mpsc::sync_channel(0).1.into(), is_full: true };
     let rounds = Rounds::new(tables, DirectoryLock::take(folder.path()).unwrap().into()).unwrap();
     rounds.write(Writes::from([("key".into(), None)])).unwrap();
     std::thread::scope(|scope| {
