@@ -198,7 +198,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_day_of_trouble_has_few_flushes() {
         let mut flushes = Flushes::default();
-        let (mut count, mut limit) = (0, 10);
+        let mut count = 0;
+        let mut limit = 10;
         for _ in 0..24 * 60 {
             let timeout = flushes.pause(true);
             let cut =
