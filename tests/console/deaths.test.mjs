@@ -7,6 +7,8 @@ import { after, test } from "node:test";
 import { call, linesOf, startFunction, startProgram, until, useStage } from "./harness.mjs";
 
 const KEYS = 5;
+/** A page keeps 500 records. At their old end, records of one millisecond have no order, so a key may have fewer than 100. */
+const KEPT_PER_KEY = 90;
 const stage = useStage(3);
 let member;
 let target;
@@ -30,21 +32,40 @@ async function callAny(operation, input) {
     }
 }
 
-/** Writes 0, 1, 2, ... to each key until it is stopped; `written` of each are acknowledged. */
-function startWriter(table) {
-    const writer = { written: 0, stopped: false };
+/** Writes 0, 1, 2, ... to each key: before, during and after each event; `written` of each are acknowledged. */
+function createWriter(table) {
+    const writer = { written: 0 };
     const put = (key) => callAny("PutItem", {
         TableName: table,
         // The same again, where it is not known whether it happened, changes nothing.
         Item: { id: { S: `key-${key}` }, n: { N: `${writer.written}` } },
     });
-    writer.ended = (async () => {
-        while (!writer.stopped) {
-            await Promise.all(Array.from({ length: KEYS }, (_, key) => put(key)));
-            writer.written += 1;
-        }
-    })();
+    const moreWrites = () => {
+        const next = writer.written + 1;
+        return until("what is written then", () => writer.written > next);
+    };
+    writer.around = async (event) => {
+        let isOver = false;
+        const write = async () => {
+            while (!isOver) {
+                await Promise.all(Array.from({ length: KEYS }, (_, key) => put(key)));
+                writer.written += 1;
+            }
+        };
+        await Promise.all([write(), moreWrites().then(event).then(moreWrites).finally(() => { isOver = true; })]);
+    };
     return writer;
+}
+
+/** Waits until a page lists every change that it has room for. Nothing may be written meanwhile: that would push them out. */
+async function showsNewest(page, written) {
+    const numbers = [...Array(written).keys()].slice(-KEPT_PER_KEY);
+    const wanted = numbers.flatMap((number) => Array.from({ length: KEYS }, (_, key) => `key-${key} n ${number}`));
+    await until(`${page.url()} showing the changes ${numbers[0]} to ${written - 1}`, async () => {
+        const shown = await page.locator(".record").evaluateAll((records) => records.map((record) =>
+            [".record-key", ".change"].map((part) => record.querySelector(part).textContent).join(" ")));
+        return wanted.every((change) => shown.includes(change));
+    });
 }
 
 /** Of each key, the numbers that came, in order. */
@@ -94,24 +115,23 @@ test("a function, a consumer and a person see every change, whichever node dies"
     const lines = linesOf(member);
     const pages = await Promise.all(stage.cluster.origins.map((origin) => stage.browser.open(`${origin}/console/#/tables/orders`)));
     await Promise.all(pages.map((page) => page.getByRole("link", { name: "Watch", exact: true }).click()));
-    const writer = startWriter("orders");
-    const shows = (page, number) => page.locator(".record", { hasText: `${number}` }).first().waitFor();
-    await Promise.all(pages.map((page) => page.locator(".record").first().waitFor()));
+    await Promise.all(pages.map((page) => page.getByText("Waiting for changes").waitFor()));
+    const writer = createWriter("orders");
     for (const [victim, page] of pages.entries()) {
-        stage.cluster.kill(victim);
-        await page.getByText("The node has not answered since").waitFor();
-        const after = writer.written + 1;
+        const notice = page.getByText("The node has not answered since");
+        await writer.around(() => {
+            stage.cluster.kill(victim);
+            return notice.waitFor();
+        });
         const others = pages.filter((other) => other !== page);
-        await until("what is written then", () => writer.written > after);
-        await Promise.all(others.map((other) => shows(other, after)));
+        await Promise.all(others.map((other) => showsNewest(other, writer.written)));
         await stage.browser.picture(others[0], `watched-while-node-${victim + 1}-is-dead`);
-        stage.cluster.restart(victim);
-        await page.getByText("The node has not answered since").waitFor({ state: "detached" });
-        const again = writer.written + 1;
-        await shows(page, again);
+        await writer.around(() => {
+            stage.cluster.restart(victim);
+            return notice.waitFor({ state: "detached" });
+        });
+        await Promise.all(pages.map((each) => showsNewest(each, writer.written)));
     }
-    writer.stopped = true;
-    await writer.ended;
     await until("everything being delivered", () => isWhole(delivered(target), writer.written));
     await until("everything being consumed", () => isWhole(consumed(lines), writer.written));
     assertWhole("the function", delivered(target), writer.written);
