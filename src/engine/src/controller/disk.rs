@@ -44,7 +44,8 @@ async fn check(node: &Node, interval: Duration) {
             _ => {}
         }
         was_full = full;
-        if !was_damaged && node.items().is_damaged() && are_others_alive(node) {
+        // Until the node is ready, its catalog may lack the partitions whose only replica is here.
+        if !was_damaged && node.items().is_damaged() && node.is_ready() && are_others_alive(node) {
             was_damaged = discard_damaged_items(node).await;
         }
     }
