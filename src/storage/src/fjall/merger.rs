@@ -263,6 +263,7 @@ impl Shared {
         let merged = merged.and_then(|()| self.reclaim_blobs(garbage_bytes));
         let mut state = self.state();
         (state.asked, state.is_due, state.merge_needs) = (None, true, 0);
+        state.collect_needs = 0; // the tables may be smaller now
         let Err((error, written_bytes)) = merged else {
             state.reclaimed = Some(garbage_bytes);
             return true;
