@@ -40,6 +40,8 @@ pub(super) struct Flushes {
     waits: BTreeMap<GroupId, Wait>,
     /// Since when the store's work in the background has been failing.
     troubled_since: Option<Instant>,
+    /// When a cut last asked for a flush.
+    forced_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -95,11 +97,15 @@ impl Flushes {
         )
     }
 
-    /// The least time between forced flushes. A store that cannot merge takes only so many, which are needed for deleting tables.
-    /// So the pause grows with the trouble: a day of it has about 50 flushes, and a year 80.
+    /// The least wait of a cut: without end during the pause after a forced flush, and otherwise none. A store that cannot merge
+    /// takes only so many flushes, which are needed for deleting tables. So the pause grows with the trouble: a day of it has
+    /// about 50 flushes, and a year 80.
     fn pause(&mut self, is_troubled: bool) -> Duration {
         self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or_else(Instant::now));
-        self.troubled_since.map_or(Duration::ZERO, |since| since.elapsed() / 5)
+        match self.troubled_since.zip(self.forced_at) {
+            Some((troubled, forced)) if forced.elapsed() < troubled.elapsed() / 5 => Duration::MAX,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Where each log is cut now, if at all. `None`: a flush is due. The waits then stay as they are, in case it fails.
@@ -115,6 +121,7 @@ impl Flushes {
                 let begun = self.waits.get(&group).copied().filter(|wait| wait.limit == limit);
                 let wait = begun.unwrap_or(Wait { limit, since: Instant::now(), log_bytes });
                 if wait.is_over(timeout, log_bytes) {
+                    self.forced_at = Some(Instant::now());
                     return None;
                 }
                 waits.insert(group, wait);
@@ -212,6 +219,17 @@ mod tests {
         }
         assert!((10..50).contains(&count), "{count}");
         assert_eq!(flushes.pause(false), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_cut_after_hours_of_trouble_does_not_wait() {
+        let mut flushes = Flushes::default();
+        for _ in 0..2 {
+            let timeout = flushes.pause(true);
+            let cut = CutView { group: GroupId(1), index: 50, floor: None, limit: Some(10), timeout };
+            assert_eq!(flushes.decide([cut], 0), None);
+            tokio::time::advance(Duration::from_hours(8)).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]
