@@ -71,6 +71,7 @@ mod scratch;
 mod sled;
 mod space;
 mod store;
+mod watch;
 
 #[cfg(test)]
 mod blobs_test;

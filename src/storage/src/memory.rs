@@ -1,7 +1,7 @@
 //! Items in memory, for the simulator and for tests: deterministic, without threads, and able to forget what was not
 //! flushed, as after a loss of power.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use super::{
     batch::{Bounds, Writes, directed},
     disk::{Disk, DiskView},
     store::Store,
+    watch::Watch,
 };
 
 /// Items in memory. The test holds this handle; the process under test uses [`items`](Self::items).
@@ -27,7 +28,7 @@ impl MemoryItems {
     pub fn new() -> Self {
         let memory = Memory::default();
         let store =
-            Store::open(Box::new(memory.clone()), None).expect("an empty memory has nothing to recover");
+            Store::open(Box::new(memory.clone()), None, Watch::default()).expect("memory can be read");
         Self { memory, store: Arc::new(store) }
     }
 
@@ -51,7 +52,7 @@ impl MemoryItems {
     /// Simulates a restart of the process without a loss of power: nothing committed is lost. As at every open,
     /// unfinished imports are undone and unfinished removals completed.
     pub(crate) fn reopen(&self) {
-        let recovered: Result<(), Error> = self.store.recover();
+        let recovered: Result<(), Error> = self.store.recover(&mut BTreeSet::new());
         recovered.expect("memory holds only what this module wrote");
     }
 }

@@ -5,14 +5,17 @@
 //! | `lock`                      | held by the process that has the store open            |
 //! | `fjall`, `redb`, `sled`     | the engine's files; only one of them                   |
 //! | `sled`, an empty file       | `fjall` has blob files, which older versions misread   |
-//! | `<engine>.condemned`        | the store was found damaged: quarantine it at next open |
+//! | `<engine>.damaged`          | the store was found damaged, and is still in use       |
+//! | `<engine>.condemned`        | it is damaged, and is quarantined at the next open     |
 //! | `<engine>.quarantined-<n>`  | a store that did not open; for a human to look at      |
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use watertable_core::model::id::GroupId;
 use watertable_encryption::Encryption;
 
 use super::directory::DirectoryLock;
@@ -26,6 +29,7 @@ use super::rounds::Rounds;
 use super::sled::Sled;
 use super::space::FreeBytes;
 use super::store::Store;
+use super::watch::{Watch, create_marker};
 use super::{Error, Items, MemoryItems};
 
 /// An open store.
@@ -81,11 +85,7 @@ pub fn open(
 
 /// Makes the next [`open`] quarantine the store. For a process that got [`Error::Corrupt`], before it stops.
 pub(crate) fn condemn(engine: Engine, path: &Path) -> Result<(), Error> {
-    let write = || {
-        File::create(condemned(engine, path))?.sync_all()?;
-        File::open(path)?.sync_all()
-    };
-    write().map_err(io("condemn"))
+    create_marker(&condemned(engine, path)).map_err(io("condemn"))
 }
 
 fn condemned(engine: Engine, path: &Path) -> PathBuf {
@@ -105,9 +105,7 @@ fn refuse_other(engine: Engine, path: &Path) -> Result<(), Error> {
 
 /// Versions that know no blobs would take the pointers for values. They refuse a directory that has the name of another engine.
 fn keep_older_versions_out(directory: &Path) -> std::io::Result<()> {
-    let mark = directory.with_file_name(Engine::Sled.name());
-    File::create(&mark)?;
-    File::open(mark.with_file_name("."))?.sync_all()
+    create_marker(&directory.with_file_name(Engine::Sled.name()))
 }
 
 /// Opens an engine. All engines panic on some kinds of damage, so a panic counts as damage.
@@ -118,7 +116,13 @@ fn open_engine(
     encryption: Option<&Encryption>,
     lock: &Arc<DirectoryLock>,
 ) -> Result<Arc<dyn Items>, Error> {
-    let open = || {
+    let marker = directory.with_extension("damaged");
+    // A new store does not inherit the damage of a quarantined one.
+    if marker.exists() && !directory.exists() {
+        std::fs::remove_file(&marker).map_err(io("open"))?;
+    }
+    let damage = Watch::with_marker(marker);
+    let open = |unreadable: &mut BTreeSet<GroupId>| {
         let (free_bytes, lock) = (FreeBytes::of(directory), lock.clone());
         let disk: Box<dyn Disk> = match engine {
             Engine::Fjall => {
@@ -137,15 +141,23 @@ fn open_engine(
             Engine::Memory => unreachable!("items in memory have no directory"),
         };
         let path = directory.parent().map(Path::to_path_buf).unwrap_or_default();
-        let store = Store::open(disk, Some(Box::new(move || condemn(engine, &path))))?;
+        let store = Store::open(disk, Some(Box::new(move || condemn(engine, &path))), damage.clone())?;
+        store.recover(unreadable)?;
         // Check that the states of the groups are readable: without them a store is useless.
         for group in store.groups()? {
             store.state(group)?;
         }
         Ok(Arc::new(store) as Arc<dyn Items>)
     };
-    std::panic::catch_unwind(AssertUnwindSafe(open))
-        .unwrap_or(Err(Error::Corrupt { doing: "open", source: Damage::Panicked }))
+    // After a failed read, redb refuses all others. So the engine is opened until its recovery meets no new damage.
+    let mut unreadable = BTreeSet::new();
+    loop {
+        let known = unreadable.len();
+        let opened = std::panic::catch_unwind(AssertUnwindSafe(|| open(&mut unreadable)));
+        if unreadable.len() == known {
+            return opened.unwrap_or(Err(Error::Corrupt { doing: "open", source: Damage::Panicked }));
+        }
+    }
 }
 
 /// Renames the engine's directory to the first free name.

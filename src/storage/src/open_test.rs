@@ -44,7 +44,9 @@ fn a_damaged_or_condemned_store_is_quarantined() {
             } else {
                 damage(&path.join(engine.to_string()), round);
             }
+            std::fs::write(path.join(format!("{engine}.damaged")), "").unwrap();
             let opened = open_one(engine, path).expect("an empty store opens");
+            assert!(!opened.items.is_damaged());
             assert_eq!((all(&*opened.items), opened.items.groups().unwrap()), (vec![], vec![]));
             let aside = opened.quarantined.clone().expect("it was put aside");
             assert!(aside.exists());

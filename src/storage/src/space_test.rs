@@ -1,6 +1,7 @@
 //! Tests that fjall and redb return the space of removed items, and outlast a full disk.
 
 use std::{
+    collections::BTreeSet,
     ops::{Bound, ControlFlow},
     os::unix::fs::MetadataExt,
     path::Path,
@@ -25,6 +26,7 @@ use super::{
     rounds::Rounds,
     space::FreeBytes,
     store::Store,
+    watch::Watch,
 };
 
 const ITEM_BYTES: u64 = 2000;
@@ -105,7 +107,9 @@ fn open_with_space(engine: Engine, path: &Path) -> (Store, Arc<AtomicU64>) {
         let redb = Redb::open(&path, CACHE_BYTES, &encryption(), "items", free_bytes).unwrap();
         Box::new(Rounds::new(redb, lock).unwrap())
     };
-    (Store::open(disk, None).unwrap(), free)
+    let store = Store::open(disk, None, Watch::default()).unwrap();
+    store.recover(&mut BTreeSet::new()).unwrap();
+    (store, free)
 }
 
 #[test]

@@ -5,8 +5,9 @@
 //! readers as long as the mark exists. After a crash the mark is still there, and opening the store empties the range
 //! before anything reads it.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use super::{
     error::Damage,
     hidden::{Hidden, KeyRange},
     keys,
+    watch::Watch,
 };
 
 /// How many items are deleted in one write when a range is emptied.
@@ -43,19 +45,6 @@ const GARBAGE_BYTES_MIN: u64 = 1024 * 1024 / super::batch::SCALE as u64;
 /// Makes the next open quarantine the store.
 pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;
 
-/// Remembers that the engine found its files damaged.
-#[derive(Clone, Default)]
-struct Watch(Arc<AtomicBool>);
-
-impl Watch {
-    fn over<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        if let Err(Error::Corrupt { .. }) = &result {
-            self.0.store(true, Ordering::Relaxed);
-        }
-        result
-    }
-}
-
 /// The item store on one engine.
 pub(super) struct Store {
     disk: Box<dyn Disk>,
@@ -75,19 +64,17 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Opens the store on an engine, and cleans up what a crash interrupted.
-    pub(crate) fn open(disk: Box<dyn Disk>, condemn: Option<Condemn>) -> Result<Self, Error> {
-        let (damage, hidden, marks, marks_flushed, removals) = Default::default();
+    /// Opens the store on an engine. Unless that is empty, [`Self::recover`] must come next.
+    pub(crate) fn open(disk: Box<dyn Disk>, condemn: Option<Condemn>, damage: Watch) -> Result<Self, Error> {
+        let (hidden, marks, marks_flushed, removals) = Default::default();
         let stored = disk.get(keys::GARBAGE)?.and_then(|value| value.first_chunk().copied());
         let garbage = AtomicU64::new(stored.map_or(0, u64::from_be_bytes));
-        let store = Self { disk, condemn, damage, hidden, marks, marks_flushed, garbage, removals };
-        store.recover()?;
-        Ok(store)
+        Ok(Self { disk, condemn, damage, hidden, marks, marks_flushed, garbage, removals })
     }
 
     /// Empties the ranges of all imports and removals that were not finished. One with damaged files stays hidden: the other
-    /// items may have no copy elsewhere.
-    pub(crate) fn recover(&self) -> Result<(), Error> {
+    /// items may have no copy elsewhere. Its group is added to `unreadable`, and the ranges of those are not read again.
+    pub(crate) fn recover(&self, unreadable: &mut BTreeSet<GroupId>) -> Result<(), Error> {
         self.hide().clear();
         let mut marks = Vec::new();
         self.disk.view().range(keys::all_emptying(), false, &mut |key, value| {
@@ -98,11 +85,16 @@ impl Store {
             let Some((group, ranges)) = mark else {
                 return Err(Error::Corrupt { doing: "open", source: Damage::Alien });
             };
+            if unreadable.contains(&group) {
+                self.hide().insert(group, ranges);
+                continue;
+            }
             tracing::info!(%group, "completing an import or a removal that was interrupted");
             match self.empty_removed(&ranges, &|| true) {
                 Ok(()) => self.disk.write(Writes::from([(keys::emptying(group), None)]))?,
                 Err(error @ Error::Corrupt { .. }) => {
                     tracing::error!(%group, %error, "items could not be removed, and stay hidden");
+                    unreadable.insert(group);
                     self.hide().insert(group, ranges);
                 }
                 Err(error) => return Err(error),
@@ -346,7 +338,8 @@ impl Items for Store {
     }
 
     fn reclaim(&self) -> Result<Reclaimed, Error> {
-        if !self.has_garbage() || self.removals.load(Ordering::Acquire) > 0 {
+        // Rewriting the files would meet the damage, and that stops redb's reads and fjall's merges.
+        if !self.has_garbage() || self.damage.is_damaged() || self.removals.load(Ordering::Acquire) > 0 {
             return Ok(Reclaimed::Later);
         }
         let reclaimed = self.damage.over(self.disk.reclaim(self.garbage.load(Ordering::Acquire)))?;
@@ -378,7 +371,7 @@ impl Items for Store {
     }
 
     fn is_damaged(&self) -> bool {
-        self.damage.0.load(Ordering::Relaxed) || self.disk.trouble() == Some(Trouble::Damaged)
+        self.damage.is_damaged() || self.disk.trouble() == Some(Trouble::Damaged)
     }
 
     fn condemn(&self) -> Result<(), Error> {
