@@ -1,7 +1,7 @@
 //! The speed of the item store's engines: values of 1 KiB, batches of 32 from a single writer; once with everything
 //! in the cache, once with several times as much as the cache holds.
 //!
-//! The results are in `docs/performance.md`. Run one engine with `cargo bench -p benchmarks --bench items -- fjall`.
+//! Run one engine with `cargo bench -p benchmarks --bench items -- fjall`.
 
 use std::hint::black_box;
 use std::ops::{Bound, ControlFlow};
