@@ -50,9 +50,10 @@ def test_damage_is_reported_after_a_restart(node):
 
 
 def test_a_node_keeps_its_only_copy_while_its_catalog_catches_up(tmp_path):
-    with Served(tmp_path) as node:
+    (tmp_path / "key").write_text(secrets.token_hex(32))
+    with Served(tmp_path, "--encryption-key", f"file:{tmp_path}/key") as node:
         names = [node.create(KEPT[:1]) for _ in range(10)]
-    (node.data / "items/fjall.damaged").touch()
+    (node.data / "items/redb.damaged").touch()
     with node:
         node.wait(lambda: "there is no other replica to rebuild it from" in (tmp_path / "log").read_text())
         assert node.scan(names[0], ConsistentRead=True) == KEPT[:1]
