@@ -37,6 +37,7 @@ use super::{
     machine::{Adapter, Children, StateMachine},
     network::NetworkFactory,
     protocol::{self, Bounds},
+    rival::{Candidate, Rival},
     sleep::Sleep,
     snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
     status::{Role, Status},
@@ -126,6 +127,7 @@ pub struct Group {
     pub(super) leadership: Leadership,
     acks: AckTracker,
     backlogs: Backlogs,
+    rival: Rival,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     offers: watch::Sender<()>,
     pub(super) is_steady: Arc<AtomicBool>,
@@ -221,7 +223,7 @@ impl Group {
         let acks = AckTracker::new(config.monotonic);
         let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
         let shared_leadership = Arc::<OnceLock<Leadership>>::default();
-        let backlogs = Backlogs::default();
+        let (backlogs, rival) = (Backlogs::default(), Rival::default());
         let network = NetworkFactory {
             throttle: config.throttle,
             leadership: shared_leadership.clone(),
@@ -230,6 +232,7 @@ impl Group {
             acks: acks.clone(),
             backlogs: backlogs.clone(),
             backoff: config.log_store.backoff.clone(),
+            rival: rival.clone(),
             offers: offers.clone(),
             is_steady: is_steady.clone(),
             ranking: Default::default(),
@@ -259,6 +262,7 @@ impl Group {
             transfer_term: Arc::default(),
             acks,
             backlogs,
+            rival,
             offers,
             is_steady,
             reads: Arc::default(),
@@ -678,6 +682,9 @@ impl Group {
         if pre_vote && self.defends_leader(NodeId(request.vote.leader_id.voted_for)) {
             tracing::debug!(group = self.id.0, "refused a pre-vote: the node of the leader is alive");
             return MessageResponse::Now(refusal(&"the node of the leader is alive"));
+        }
+        if pre_vote {
+            self.rival.record(Candidate::of(&request));
         }
         let member = self.clone();
         MessageResponse::Later(Box::pin(async move {

@@ -22,6 +22,7 @@
 //! - *The slower follower gets its entries in batches*, while commits do not need it and nobody reads from it (`lazy`).
 //! - *A member whose log is level may be far from having applied it.* Until it has, it is not caught up (`backlog`).
 //! - *Slow disks make slow elections*, which must not be cut short by the next (`backoff`).
+//! - *Of two members that stand at the same moment, one gives way* (`rival`).
 //! - *Leases.* A leader serves a strong read at once if a quorum has acknowledged it within the lease; otherwise it
 //!   first confirms its leadership by a round of heartbeats. Followers refuse votes within the lease, so no other
 //!   leader can exist during it. This relies on clocks running at the same rate, not on their showing the same time.
@@ -51,6 +52,7 @@ mod machine;
 mod network;
 mod partition_machine;
 mod protocol;
+mod rival;
 mod runtime;
 mod sleep;
 mod snapshot;

@@ -33,6 +33,7 @@ use super::{
     leadership::Leadership,
     lease::AckTracker,
     protocol::{self, Bounds},
+    rival::{Candidate, Rival},
     snapshot::{Snapshot, SnapshotData},
     throttle::Throttle,
     type_config::{TypeConfig, Vote, payload_bytes},
@@ -56,6 +57,7 @@ pub(super) struct NetworkFactory {
     pub acks: AckTracker,
     pub backlogs: Backlogs,
     pub backoff: Backoff,
+    pub rival: Rival,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     pub offers: watch::Sender<()>,
     /// Whether the leader expects to propose another entry right after its last.
@@ -74,6 +76,7 @@ pub(super) struct Network {
     acks: AckTracker,
     backlogs: Backlogs,
     backoff: Backoff,
+    rival: Rival,
     offers: watch::Sender<()>,
     commit_filter: CommitFilter,
     batcher: Batcher,
@@ -87,8 +90,19 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Self::Network {
-        let Self { peers, group, acks, backlogs, backoff, offers, is_steady, ranking, throttle, leadership } =
-            self.clone();
+        let Self {
+            peers,
+            group,
+            acks,
+            backlogs,
+            backoff,
+            rival,
+            offers,
+            is_steady,
+            ranking,
+            throttle,
+            leadership,
+        } = self.clone();
         let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
         let (target, history_end) = (NodeId(target), OnceLock::new());
         let batcher = Batcher { follower: target, ranking, is_unread: commit_filter.is_unread.clone() };
@@ -99,6 +113,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             acks,
             backlogs,
             backoff,
+            rival,
             offers,
             commit_filter,
             batcher,
@@ -252,7 +267,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let error = AnyError::error("the last election may still be under way");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
-        self.request_vote(request, true, option).await
+        let own = Candidate::of(&request);
+        let response = self.request_vote(request, true, option).await?;
+        if response.vote_granted && self.rival.outranks(own) {
+            tracing::debug!(group = self.group.0, "gave way to another candidate");
+            let error = AnyError::error("another member stands for election, too");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
+        Ok(response)
     }
 
     /// Offers a snapshot, which the replica then pulls. openraft's snapshot has only metadata.
