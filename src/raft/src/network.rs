@@ -268,8 +268,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         let own = Candidate::of(&request);
+        let sent = tokio::time::Instant::now();
         let response = self.request_vote(request, true, option).await?;
-        if response.vote_granted && self.rival.outranks(own) {
+        if response.vote_granted && self.rival.outranks(own, sent) {
             tracing::debug!(group = self.group.0, "gave way to another candidate");
             let error = AnyError::error("another member stands for election, too");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));

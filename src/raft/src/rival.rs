@@ -15,7 +15,7 @@ use watertable_core::model::id::Position;
 
 use crate::type_config::{TypeConfig, position};
 
-/// A pre-vote that arrived longer ago than this has won or failed. It is far less than an election timeout, so a rival that
+/// A pre-vote that arrived this long before the own one left has won or failed. It is far less than an election timeout, so a rival that
 /// cannot win seldom holds up a member that can.
 const CROSSING_TIME: Duration = Duration::from_millis(25);
 
@@ -44,10 +44,10 @@ impl Rival {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((candidate, Instant::now()));
     }
 
-    /// Whether this member, whose own pre-vote has just been granted, must give way.
-    pub(super) fn outranks(&self, own: Candidate) -> bool {
+    /// Whether this member, whose own pre-vote was `sent` and has now been granted, must give way.
+    pub(super) fn outranks(&self, own: Candidate, sent: Instant) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|(rival, arrived)| {
-            arrived.elapsed() < CROSSING_TIME
+            sent < arrived + CROSSING_TIME
                 && rival.term == own.term
                 && (rival.last, rival.node) > (own.last, own.node)
         })
@@ -65,14 +65,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_member_gives_way_only_to_a_better_candidate_of_its_term_and_only_briefly() {
         let (rival, own) = (Rival::default(), candidate(5, 10, 2));
-        assert!(!rival.outranks(own));
+        let sent = Instant::now();
+        assert!(!rival.outranks(own, sent));
         for (term, index, node, outranks) in
             [(5, 10, 1, false), (5, 9, 3, false), (4, 10, 3, false), (5, 11, 1, true), (5, 10, 3, true)]
         {
             rival.record(candidate(term, index, node));
-            assert_eq!(rival.outranks(own), outranks, "term {term}, index {index}, node {node}");
+            assert_eq!(rival.outranks(own, sent), outranks, "term {term}, index {index}, node {node}");
         }
         tokio::time::advance(CROSSING_TIME).await;
-        assert!(!rival.outranks(own));
+        assert!(rival.outranks(own, sent), "however long the grant takes");
+        assert!(!rival.outranks(own, Instant::now()));
     }
 }
