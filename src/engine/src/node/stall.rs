@@ -25,7 +25,9 @@ const STANDSTILL_CHECKS: u32 = 20;
 struct StallDetector {
     /// The number of the write, and for how many checks it has been under way.
     awaited: Option<(u64, u32)>,
-    /// The checks since a write was quick, or none was under way.
+    /// How many writes had ended at the last check.
+    written: u64,
+    /// For how many checks writes have been under way since one was quick. A short pause between them says nothing.
     slow_checks: u32,
     /// The checks since a write was late.
     calm_checks: u32,
@@ -51,11 +53,13 @@ impl StallDetector {
     }
 
     fn check(&mut self, Progress { submitted, written }: Progress) -> bool {
-        self.slow_checks = self.slow_checks.saturating_add(1);
+        let has_written = std::mem::replace(&mut self.written, written) < written;
+        self.slow_checks = self.slow_checks.saturating_add(self.awaited.is_some().into());
         self.awaited = match self.awaited {
             Some((number, checks)) if written < number => Some((number, checks.saturating_add(1))),
             finished => {
-                if finished.is_none_or(|(_, checks)| checks < LATE_CHECKS) {
+                let was_quick = finished.map_or(has_written, |(_, checks)| checks < LATE_CHECKS);
+                if was_quick || self.calm_checks >= CALM_CHECKS {
                     self.slow_checks = 0;
                 }
                 (written < submitted).then_some((submitted, 0))
@@ -119,6 +123,26 @@ mod tests {
     fn a_disk_that_hangs_or_stays_slow_is_stalled() {
         assert_eq!(verdicts(&[1, 12]), ".........SSSS");
         assert_eq!(verdicts(&[4, 4, 4]), "..........SS");
+    }
+
+    #[test]
+    fn only_quick_writes_or_long_pauses_between_slow_writes_prevent_a_stall() {
+        let is_stalled = |pause: u32, quick_writes: u64| {
+            let mut detector = StallDetector::default();
+            let mut written = 0;
+            (0..3).any(|_| {
+                let is_stalled = (0..4).any(|_| detector.check(Progress { submitted: written + 1, written }));
+                written += 1;
+                for _ in 0..pause {
+                    detector.check(Progress { submitted: written, written });
+                    written += quick_writes;
+                }
+                is_stalled
+            })
+        };
+        assert!(is_stalled(2, 0));
+        assert!(!is_stalled(2, 1));
+        assert!(!is_stalled(CALM_CHECKS, 0));
     }
 
     #[test]
