@@ -69,6 +69,7 @@ impl Fjall {
     /// Opens or creates the store in `path`.
     pub(crate) fn open(path: &Path, cache_bytes: u64, free_bytes: FreeBytes) -> Result<Self, Error> {
         let opened = || -> Result<Self, ::fjall::Error> {
+            require_markers(path)?;
             let levels = Published::default();
             let writeback = Writeback::new(levels.clone(), free_bytes.clone());
             let merges = writeback.clone();
@@ -125,6 +126,25 @@ impl Fjall {
         }
         ingestion.finish()
     }
+}
+
+/// fjall takes a keyspace without these files for one that was never finished, and deletes it. Errors: `NotFound` if the
+/// keyspace has tables, which counts as damage.
+fn require_markers(path: &Path) -> std::io::Result<()> {
+    let keyspaces = path.join("keyspaces");
+    if !keyspaces.try_exists()? {
+        return Ok(());
+    }
+    for keyspace in std::fs::read_dir(&keyspaces)? {
+        let keyspace = keyspace?.path();
+        if std::fs::read_dir(keyspace.join("tables")).is_ok_and(|mut tables| tables.next().is_some()) {
+            // Keyspace 0 has the names of the others.
+            for marker in [path.join("version"), keyspaces.join("0/current"), keyspace.join("current")] {
+                std::fs::metadata(marker)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Tables for Fjall {
