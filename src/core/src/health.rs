@@ -7,11 +7,13 @@ mod archive;
 mod assess;
 mod audit;
 mod findings;
+mod rebuild;
 mod report;
 mod zones;
 
 pub use assess::assess;
 pub use audit::unrestorable;
+pub use rebuild::can_rebuild;
 pub use report::{
     ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity, ZoneHealth,
 };

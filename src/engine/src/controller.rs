@@ -23,6 +23,7 @@
 mod actions;
 mod cluster;
 mod credentials;
+mod damage;
 mod disk;
 mod expiry;
 #[cfg(test)]

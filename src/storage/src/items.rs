@@ -56,6 +56,9 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// never a mixture.
     fn import_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error>;
 
+    /// Whether an import or a removal of the group has begun and not finished. Damage can make that last.
+    fn is_hidden(&self, group: GroupId) -> bool;
+
     /// Adds items to the group's import, in any order; an item added twice counts once. A few hundred KiB at
     /// a time is a good size.
     fn import_chunk(&self, group: GroupId, items: &[(Bytes, Bytes)]) -> Result<(), Error>;
@@ -100,7 +103,7 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// Whether reads are likely to wait for the disk at present. Each of them then takes a thread. Never blocks.
     fn is_cold(&self) -> bool;
 
-    /// Whether any call since the store was opened has found it damaged.
+    /// Whether the store has been found damaged, also before it was last opened.
     fn is_damaged(&self) -> bool;
 
     /// Makes the next open quarantine the store and begin with an empty one.

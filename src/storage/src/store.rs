@@ -241,7 +241,7 @@ impl Items for Store {
     fn commit_many(&self, batches: Vec<Batch>) -> Result<(), Error> {
         let mut writes = Writes::new();
         for batch in batches {
-            if self.shown().of(batch.group).is_some() {
+            if self.is_hidden(batch.group) {
                 return Err(Error::Importing { group: batch.group });
             }
             writes.insert(keys::state(batch.group), Some(batch.state));
@@ -288,11 +288,11 @@ impl Items for Store {
             self.begin(group, ranges.clone())?;
             ranges.iter().try_for_each(|range| self.empty(range, false, &|| true))
         });
-        // The replica would meet the same damage after every start.
-        if let Err(Error::Corrupt { .. }) = emptied {
-            self.condemn()?;
-        }
-        emptied
+        self.damage.over(emptied)
+    }
+
+    fn is_hidden(&self, group: GroupId) -> bool {
+        self.shown().of(group).is_some()
     }
 
     fn import_chunk(&self, group: GroupId, items: &[(Bytes, Bytes)]) -> Result<(), Error> {
@@ -306,7 +306,7 @@ impl Items for Store {
     }
 
     fn import_finish(&self, group: GroupId, state: Bytes) -> Result<(), Error> {
-        if self.shown().of(group).is_none() {
+        if !self.is_hidden(group) {
             return Err(Error::NoImport { group });
         }
         self.finish(group, Some(state))?;
@@ -371,7 +371,10 @@ impl Items for Store {
     }
 
     fn is_damaged(&self) -> bool {
-        self.damage.is_damaged() || self.disk.trouble() == Some(Trouble::Damaged)
+        if self.disk.trouble() == Some(Trouble::Damaged) {
+            self.damage.record();
+        }
+        self.damage.is_damaged()
     }
 
     fn condemn(&self) -> Result<(), Error> {

@@ -25,14 +25,19 @@ impl Watch {
     }
 
     pub(super) fn over<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        if let Err(Error::Corrupt { .. }) = &result
-            && !self.0.is_damaged.swap(true, Ordering::Relaxed)
+        if let Err(Error::Corrupt { .. }) = &result {
+            self.record();
+        }
+        result
+    }
+
+    pub(super) fn record(&self) {
+        if !self.0.is_damaged.swap(true, Ordering::Relaxed)
             && let Some(marker) = &self.0.marker
             && let Err(error) = create_marker(marker)
         {
             tracing::warn!(%error, "the next start will not know that the item store is damaged");
         }
-        result
     }
 
     pub(super) fn is_damaged(&self) -> bool {

@@ -237,10 +237,10 @@ impl Describer<'_> {
         findings
     }
 
-    /// A node with a damaged item store stops by itself, unless it has the last replica of a partition.
+    /// A node with a damaged item store stops by itself, unless it has the last items of a partition.
     fn damage_findings(&self) -> Vec<Finding> {
-        let advice = "Start the other nodes, if there are any. Otherwise check the disk, and restore the tables or export them \
-                      to a new node.";
+        let advice = "Start the other nodes, if there are any. Otherwise check the disk, and move to a new node: restore \
+                      the damaged tables from a backup, and export the others.";
         let describe = |(node, _): (&NodeId, _)| {
             let text =
                 format!("The item store of {} is damaged: some items may be unreadable.", self.name(*node));

@@ -3,9 +3,9 @@
 //! found free space.
 
 use tokio::{sync::oneshot, time::Duration};
-use watertable_core::{catalog::Partition, model::id::NodeId};
 use watertable_storage::{Reclaimed, Trouble};
 
+use super::damage;
 use crate::node::Node;
 
 /// Pause between two checks for garbage in the item store, and between two steps of reclaiming it.
@@ -16,13 +16,19 @@ const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(super) async fn run(node: Node, interval: Duration) {
-    futures::future::join3(check(&node, interval), reclaim_items(&node), compact_log(&node)).await;
+    futures::future::join4(
+        check(&node, interval),
+        damage::run(&node, interval),
+        reclaim_items(&node),
+        compact_log(&node),
+    )
+    .await;
 }
 
 async fn check(node: &Node, interval: Duration) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut was_full, mut was_damaged, mut has_failed) = (false, false, false);
+    let (mut was_full, mut has_failed) = (false, false);
     loop {
         ticks.tick().await;
         let trouble = node.items().trouble();
@@ -44,10 +50,6 @@ async fn check(node: &Node, interval: Duration) {
             _ => {}
         }
         was_full = full;
-        // Until the node is ready, its catalog may lack the partitions whose only replica is here.
-        if !was_damaged && node.items().is_damaged() && node.is_ready() && are_others_alive(node) {
-            was_damaged = discard_damaged_items(node).await;
-        }
     }
 }
 
@@ -101,43 +103,4 @@ async fn compact_log(node: &Node) {
             }
         }
     }
-}
-
-/// Whether every partition here that has other replicas has a live one among them. If not, the replica here may be the
-/// last one, and damaged data is better than none.
-fn are_others_alive(node: &Node) -> bool {
-    let is_other = |other: &&NodeId| **other != node.id();
-    let is_alive = |other: &NodeId| node.peers().is_alive(*other);
-    node.catalog().partitions.values().filter(|it| it.holders().contains(&node.id())).all(|partition| {
-        let mut others = partition.holders().iter().filter(is_other).peekable();
-        others.peek().is_none() || others.any(is_alive)
-    })
-}
-
-/// Marks the item store as damaged and stops the node. The next start rebuilds the items from the log and from other
-/// replicas. If a partition has its only replica here, the node keeps running instead: part of its items can still be read.
-/// Returns whether there is nothing left to try.
-async fn discard_damaged_items(node: &Node) -> bool {
-    let catalog = node.catalog();
-    let is_only_here = |partition: &&Partition| partition.holders() == [node.id()];
-    if let Some(partition) = catalog.partitions.values().find(is_only_here) {
-        tracing::error!(
-            group = partition.group.0,
-            "the item store is damaged, and there is no other replica to rebuild it from: damaged items cannot be read"
-        );
-        return true;
-    }
-    let items = node.items().clone();
-    let error = match node.environment().blocking(move || items.condemn()).await {
-        Ok(Ok(())) => {
-            let reason =
-                "the item store is damaged: start the node again, and it is rebuilt from the other replicas";
-            node.fail(reason.to_owned());
-            return true;
-        }
-        Ok(Err(error)) => error.to_string(),
-        Err(error) => error.to_string(),
-    };
-    tracing::error!(error, "the item store is damaged, but could not be marked as damaged; will try again");
-    false
 }

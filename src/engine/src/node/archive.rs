@@ -33,7 +33,7 @@ use watertable_objects::{self as objects, Bucket, Layered, Store};
 use watertable_runtime::Environment;
 
 use self::{probe::Probe, remote::Remote};
-use super::{Error, Node, routing::request::GetCondition, shards::offload::ChunkCache};
+use super::{Error, Node, shards::offload::ChunkCache};
 use crate::telemetry::{duration_gauge, gauge, unlabelled};
 
 /// How long a failure of the store is reported. What has failed is repeated sooner.
@@ -257,14 +257,14 @@ impl Node {
     /// Whether all nodes are alive, and encrypt a shared store with the same key.
     pub(crate) async fn have_all_one_key(&self) -> bool {
         let key = self.archive().keys.as_ref().map(|keys| keys.current).filter(|key| *key != 0);
-        let reports = self.broadcast(GetCondition).await;
+        let reports = self.fresh_reports().await;
         let agreeing = reports.iter().filter(|(_, report)| key.is_some() && report.archive.key == key);
         agreeing.count() == self.catalog().nodes.len()
     }
 
     /// Whether all nodes are alive, and have a shared store.
     pub(crate) async fn have_all_shared_stores(&self) -> bool {
-        let reports = self.broadcast(GetCondition).await;
+        let reports = self.fresh_reports().await;
         reports.iter().filter(|(_, report)| report.archive.is_shared).count() == self.catalog().nodes.len()
     }
 

@@ -115,6 +115,11 @@ impl Node {
         self.broadcast(GetVitals).await.into_iter().collect()
     }
 
+    /// What all nodes that respond report about themselves now.
+    pub(crate) async fn fresh_reports(&self) -> BTreeMap<NodeId, NodeReport> {
+        self.broadcast(GetCondition).await.into_iter().collect()
+    }
+
     /// The inventories of all nodes that respond, or of this node alone.
     pub async fn inventories(&self, all_nodes: bool) -> BTreeMap<NodeId, Inventory> {
         if !all_nodes {

@@ -47,6 +47,7 @@ pub(super) async fn run(node: Node, timing: Timing) {
         jobs: FuturesUnordered::new(),
         deleting: BTreeMap::new(),
         awaited_seals: BTreeSet::new(),
+        lost: BTreeSet::new(),
         recovered: BTreeSet::new(),
         has_old_keys: true,
     };
@@ -97,6 +98,8 @@ struct Reconciler {
     deleting: BTreeMap<GroupId, Removal>,
     /// Split partitions whose replicas here have not applied their seals yet.
     awaited_seals: BTreeSet<GroupId>,
+    /// The replicas that have lost their items, and wait for those of another.
+    lost: BTreeSet<GroupId>,
     /// The partitions that were made to continue alone here, each with its epoch then.
     recovered: BTreeSet<(GroupId, u64)>,
     /// Whether the disk may have keys of tables that are gone.
@@ -110,6 +113,7 @@ impl Reconciler {
         let previous = self.adopt(catalog.clone(), is_synced);
         let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
         self.awaited_seals.clear(); // they are pending
+        self.lost.retain(|group| self.pending.contains(group)); // the others are no longer needed
         // By rising id, so a parent comes before its children.
         let mut groups = std::mem::take(&mut self.pending);
         while let Some(group) = groups.pop_first() {
@@ -197,12 +201,18 @@ impl Reconciler {
 
     /// Returns `false` if that must be tried again.
     async fn start(&mut self, partition: &Partition) -> Result<bool, String> {
-        let started = launch::start_replica(&self.node, &self.catalog, partition, self.timing).await;
+        let started =
+            launch::start_replica(&self.node, &self.catalog, partition, self.timing, &mut self.lost).await;
         started.map_err(|error| does_not_start(partition.group, &error))
     }
 
-    /// Whether a replica that has no items yet must wait, because those in its range still belong to an ancestor.
+    /// Whether a replica that has no items yet must wait, because those in its range still belong to an ancestor,
+    /// or an ancestor is yet to be rebuilt.
     fn must_wait_for_owner(&self, partition: &Partition) -> io::Result<bool> {
+        let table = self.catalog.tables.get(&partition.table);
+        if table.into_iter().flat_map(|it| it.ancestors(partition.group)).any(|it| self.lost.contains(&it)) {
+            return Ok(true);
+        }
         let is_child = partition.format >= format::SPLITS && partition.initial_members == 0;
         if !is_child || self.node.items().state(partition.group).map_err(io::Error::other)?.is_some() {
             return Ok(false);

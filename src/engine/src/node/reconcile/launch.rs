@@ -4,6 +4,7 @@
 //! part. Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
 use std::{
+    collections::BTreeSet,
     io,
     sync::{Arc, PoisonError},
     time::Duration,
@@ -15,7 +16,7 @@ use watertable_core::{
 };
 use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing};
 
-use super::{RETRY_DELAY, birth};
+use super::birth;
 use crate::node::{
     Node,
     replica::{Context, PartitionView, ReplicaLoop},
@@ -26,12 +27,14 @@ const ELECTION_DELAY: Duration = Duration::from_secs(3);
 /// The preferred leader's first delay between two campaigns; the delays grow.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 
-/// Starts a replica. Returns `false` if it was not started: the disk is too full for it, or the catalog has changed.
+/// Starts a replica. Returns `false` if it was not started: the disk is too full for it, the catalog has changed, or
+/// it waits for its items. `lost` has the groups that wait so.
 pub(super) async fn start_replica(
     node: &Node,
     catalog: &Catalog,
     partition: &Partition,
     timing: Timing,
+    lost: &mut BTreeSet<GroupId>,
 ) -> io::Result<bool> {
     let shared = &node.shared;
     let group = partition.group;
@@ -55,9 +58,15 @@ pub(super) async fn start_replica(
         calls: machine.calls(),
         readers: machine.readers(),
     };
-    if machine.is_lost() && !rebuild(node, group, &mut machine).await? {
-        return Ok(false);
+    if machine.is_lost() || (shared.items.is_damaged() && shared.items.is_hidden(group)) {
+        if lost.insert(group) {
+            tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
+        }
+        if !rebuild(node, group, &mut machine).await? {
+            return Ok(false);
+        }
     }
+    lost.remove(&group);
     let config = GroupConfig {
         group,
         peers: shared.peers.clone(),
@@ -132,34 +141,30 @@ async fn campaign(member: Group) {
     }
 }
 
-/// Replaces the lost items of a replica with those of another one, before it takes part again. Returns `false` if the
-/// replica is no longer needed.
+/// Replaces the lost items of a replica with those of another one, before it takes part again. Asks each one once, and returns
+/// `false` if none sent them: that may last, and the node's other replicas must not wait for it.
 async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) -> io::Result<bool> {
-    tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
-    loop {
-        let catalog = node.catalog();
-        let partition =
-            catalog.partitions.get(&group).filter(|it| !it.placement.obsolete.contains_key(&node.id()));
-        let Some(partition) = partition else { return Ok(false) };
-        let others: Vec<_> = partition.holders().iter().filter(|other| **other != node.id()).collect();
-        if others.is_empty() {
-            return Err(io::Error::other(
-                "its items are lost, and there is no other replica to get them from",
-            ));
-        }
-        let mut wasted = Duration::ZERO;
-        for other in others {
-            let started = tokio::time::Instant::now();
-            match node.pull_snapshot(group, *other).await {
-                Ok(spool) if machine.rebuild(&spool)? => return Ok(true),
-                Ok(_) => {
-                    tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying");
-                    wasted += started.elapsed();
-                }
-                Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
-            }
-        }
-        // A replica that is behind may stay so for long: most of the time, it should not have to send all its items.
-        tokio::time::sleep(RETRY_DELAY.max(4 * wasted)).await;
+    let catalog = node.catalog();
+    let partition =
+        catalog.partitions.get(&group).filter(|it| !it.placement.obsolete.contains_key(&node.id()));
+    let Some(partition) = partition else { return Ok(false) };
+    let others: Vec<_> = partition.holders().iter().filter(|other| **other != node.id()).collect();
+    if others.is_empty() {
+        return Err(io::Error::other("its items are lost, and there is no other replica to get them from"));
     }
+    let mut wasted = Duration::ZERO;
+    for other in others {
+        let started = tokio::time::Instant::now();
+        match node.pull_snapshot(group, *other).await {
+            Ok(spool) if machine.rebuild(&spool)? => return Ok(true),
+            Ok(_) => {
+                tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying");
+                wasted += started.elapsed();
+            }
+            Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
+        }
+    }
+    // A replica that is behind may stay so for long: most of the time, it should not have to send all its items.
+    tokio::time::sleep(4 * wasted).await;
+    Ok(false)
 }

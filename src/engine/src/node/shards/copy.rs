@@ -105,6 +105,10 @@ impl Node {
 
     pub(crate) async fn pull_snapshot(&self, group: GroupId, from: NodeId) -> io::Result<Spool> {
         let shared = &self.shared;
+        // Replacing items reads them. If that met the damage, the node would stop after every start.
+        if group != GroupId::CATALOG && shared.items.is_damaged() {
+            return Err(io::Error::other("the item store is damaged"));
+        }
         let directory = shared.data.join("snapshots");
         let Environment { files, encryption, random, .. } = &shared.environment;
         let number = random();
