@@ -60,6 +60,8 @@ pub struct Survey {
     pub tables: Vec<TableSurvey>,
     /// The transactions that were under way.
     pub transactions: Transactions,
+    /// Whether the item store was found damaged.
+    pub is_damaged: bool,
     commits: BTreeMap<GroupId, Vec<RecoveredCommit>>,
 }
 
@@ -141,6 +143,7 @@ impl Recovery {
             others: others.map(|node| (node.id, node.address.clone())).collect(),
             tables: tables.collect(),
             transactions,
+            is_damaged: self.items.is_damaged(),
             commits,
         })
     }

@@ -197,6 +197,11 @@ impl PartitionMachine {
         self.persisted.state.applied.map(|at| at.index) < floor.map(|floor| floor.index)
     }
 
+    /// Whether damaged items that cannot be deleted are in the way: what this replica wrote would stay hidden with them.
+    pub fn is_blocked(&self) -> bool {
+        self.items.is_damaged() && self.items.hides(&self.ranges())
+    }
+
     /// Replaces this replica's lost items by those of another replica. The log stays and is applied from its floor on.
     /// Returns `false`, and changes nothing, if the other replica has not applied the log up to that floor.
     pub fn rebuild(&mut self, spool: &Spool) -> io::Result<bool> {

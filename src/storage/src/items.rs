@@ -56,8 +56,8 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// never a mixture.
     fn import_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error>;
 
-    /// Whether an import or a removal of the group has begun and not finished. Damage can make that last.
-    fn is_hidden(&self, group: GroupId) -> bool;
+    /// Whether an unfinished import or removal hides a part of these ranges. Damage can make that last.
+    fn hides(&self, ranges: &[Span]) -> bool;
 
     /// Adds items to the group's import, in any order; an item added twice counts once. A few hundred KiB at
     /// a time is a good size.

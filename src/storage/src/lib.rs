@@ -90,5 +90,5 @@ pub use engine::Engine;
 pub use error::Error;
 pub use items::{Items, ItemsView, Reclaimed, Trouble};
 pub use memory::MemoryItems;
-pub use open::{Opened, open};
+pub use open::{Opened, keep_condemned, open};
 pub use scratch::SpillingScratch;

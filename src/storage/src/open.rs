@@ -88,6 +88,17 @@ pub(crate) fn condemn(engine: Engine, path: &Path) -> Result<(), Error> {
     create_marker(&condemned(engine, path)).map_err(io("condemn"))
 }
 
+/// Keeps the next [`open`] from quarantining a condemned store, which then counts as damaged. For a node whose peers are lost.
+pub fn keep_condemned(path: &Path) -> Result<(), Error> {
+    let markers = [Engine::Fjall, Engine::Redb, Engine::Sled].map(|engine| condemned(engine, path));
+    for marker in markers.iter().filter(|marker| marker.exists()) {
+        let damaged = marker.with_extension("damaged");
+        // Creating it anew makes the renaming durable.
+        std::fs::rename(marker, &damaged).and_then(|()| create_marker(&damaged)).map_err(io("open"))?;
+    }
+    Ok(())
+}
+
 fn condemned(engine: Engine, path: &Path) -> PathBuf {
     path.join(format!("{engine}.condemned"))
 }

@@ -241,7 +241,7 @@ impl Items for Store {
     fn commit_many(&self, batches: Vec<Batch>) -> Result<(), Error> {
         let mut writes = Writes::new();
         for batch in batches {
-            if self.is_hidden(batch.group) {
+            if self.shown().of(batch.group).is_some() {
                 return Err(Error::Importing { group: batch.group });
             }
             writes.insert(keys::state(batch.group), Some(batch.state));
@@ -291,8 +291,8 @@ impl Items for Store {
         self.damage.over(emptied)
     }
 
-    fn is_hidden(&self, group: GroupId) -> bool {
-        self.shown().of(group).is_some()
+    fn hides(&self, ranges: &[Span]) -> bool {
+        !self.shown().overlapping(&KeyRange::all(ranges)).is_empty()
     }
 
     fn import_chunk(&self, group: GroupId, items: &[(Bytes, Bytes)]) -> Result<(), Error> {
@@ -306,7 +306,7 @@ impl Items for Store {
     }
 
     fn import_finish(&self, group: GroupId, state: Bytes) -> Result<(), Error> {
-        if !self.is_hidden(group) {
+        if self.shown().of(group).is_none() {
             return Err(Error::NoImport { group });
         }
         self.finish(group, Some(state))?;

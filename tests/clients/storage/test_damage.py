@@ -1,10 +1,11 @@
 """Nodes whose item stores are damaged, and have the only copy of their other tables."""
 
+import contextlib
 import secrets
 import shutil
 
 import pytest
-from served import Served, cluster, fails, items, until
+from served import Served, cluster, fails, items, run, until
 from test_storage import metric, stop
 
 KEPT = items(*"abcdefghijklmnop", text="x" * 2000)
@@ -146,3 +147,30 @@ def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
         first.kill()
         behind.db.put_item(TableName="kept", Item=KEPT[0])
         assert behind.scan("kept") == KEPT
+
+        stop(behind)
+    assert "store is damaged" in run("recover", "--data", behind.data, "--yes")
+    with behind.again():
+        assert behind.scan("kept", ConsistentRead=True) == KEPT
+        # The item would be hidden with the damaged ones.
+        run("item", "put", "bad", '{"id": "new"}', "--endpoint", behind.address, "--timeout", "5s", code=3)
+
+
+def test_recover_keeps_a_condemned_store_until_new_nodes_have_its_items(tmp_path):
+    with Served(tmp_path / "1") as node:
+        name = node.create(KEPT)
+        stop(node)
+    (node.data / "items/fjall.condemned").touch()
+    run("recover", "--data", node.data, "--yes")
+    assert not list(node.data.glob("items/*.quarantined-*"))
+    with node:
+        node.wait(lambda: "there is no other replica to rebuild it from" in (node.folder / "log").read_text())
+        others = [Served(tmp_path / folder, "--join", node.address) for folder in "23"]
+        with contextlib.ExitStack() as stack:
+            for other in others:
+                other.start()
+                stack.callback(other.kill)
+            assert until("its store is no longer needed", node.process.poll) == 1
+            node.restart()
+            assert not metric(node, "storage_damaged")
+            assert node.scan(name, ConsistentRead=True) == KEPT

@@ -15,10 +15,13 @@ pub fn can_rebuild(
     others: impl IntoIterator<Item = NodeId>,
     reports: &BTreeMap<NodeId, NodeReport>,
 ) -> bool {
-    others.into_iter().filter_map(|node| reports.get(&node)).any(|report| {
+    others.into_iter().any(|node| {
+        let Some(report) = reports.get(&node) else { return false };
         // A replica that has lost its own items is not reported until it has them back.
-        let applied = report.replicas.get(&group).map(|replica| replica.applied_index);
-        floor.is_none() || (!report.is_damaged && applied >= floor)
+        let Some(replica) = report.replicas.get(&group) else { return false };
+        // A new replica votes once it has the items. Until then, the log here may be cut for its snapshot.
+        let is_voter = replica.majorities.iter().any(|voters| voters.contains(&node));
+        is_voter && floor.is_none_or(|floor| !report.is_damaged && replica.applied_index >= floor)
     })
 }
 
@@ -29,29 +32,26 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    fn can(floor: Option<u64>, applied: Option<u64>, is_damaged: bool) -> bool {
-        let replica = |applied_index| {
-            (
-                GROUP,
-                ReplicaReport { leads: false, term: 1, last_index: 90, applied_index, majorities: vec![] },
-            )
-        };
-        let replicas = applied.map(replica).into_iter().collect();
-        let report = NodeReport { is_damaged, replicas, ..NodeReport::default() };
+    /// Of the others, only node 3 responds: a voter that has applied 50 entries, but for `change`.
+    fn can(floor: Option<u64>, change: fn(&mut NodeReport)) -> bool {
+        let majorities = vec![[1, 2, 3].map(NodeId).into()];
+        let replica = ReplicaReport { leads: false, term: 1, last_index: 90, applied_index: 50, majorities };
+        let mut report = NodeReport { replicas: [(GROUP, replica)].into(), ..NodeReport::default() };
+        change(&mut report);
         can_rebuild(GROUP, floor, [NodeId(2), NodeId(3)], &[(NodeId(3), report)].into())
     }
 
     #[test]
     fn a_cut_log_needs_intact_items_that_reach_its_floor() {
-        assert!(can(Some(50), Some(50), false));
-        assert!(!can(Some(50), Some(49), false));
-        assert!(!can(Some(50), Some(90), true));
-        assert!(!can(Some(50), None, false));
+        assert!(can(Some(50), |_| {}));
+        assert!(!can(Some(51), |_| {}));
+        assert!(!can(Some(50), |report| report.is_damaged = true));
+        assert!(!can(Some(50), |report| report.replicas.clear()));
     }
 
     #[test]
-    fn a_whole_log_needs_only_another_node_that_responds() {
-        assert!(can(None, None, true));
-        assert!(!can_rebuild(GROUP, None, [NodeId(2)], &BTreeMap::new()));
+    fn a_whole_log_needs_only_another_voter() {
+        assert!(can(None, |report| report.is_damaged = true));
+        assert!(!can(None, |report| report.replicas.values_mut().for_each(|it| it.majorities.clear())));
     }
 }

@@ -10,18 +10,23 @@ use crate::node::Node;
 /// Pause between two attempts. Each asks all nodes for their reports.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Runs until the node stops, or there is nothing left to try.
+/// Runs until the node stops.
 pub(super) async fn run(node: &Node, interval: Duration) {
     // Until the node is ready, its catalog may lack the partitions whose only replica is here.
     while !(node.items().is_damaged() && node.is_ready()) {
         tokio::time::sleep(interval).await;
     }
-    if let Some(partition) = node.catalog().partitions.values().find(|it| it.holders() == [node.id()]) {
+    let only_here =
+        node.catalog().partitions.values().find(|it| it.holders() == [node.id()]).map(|it| it.group);
+    if let Some(group) = only_here {
         tracing::error!(
-            group = partition.group.0,
+            group = group.0,
             "the item store is damaged, and there is no other replica to rebuild it from: damaged items cannot be read"
         );
-        return;
+        // A node that stays alone does not stop when its last table is deleted: a restore may follow.
+        while node.catalog().nodes.len() == 1 {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
     let mut has_logged = false;
     loop {

@@ -47,7 +47,7 @@ pub(super) async fn run(node: Node, timing: Timing) {
         jobs: FuturesUnordered::new(),
         deleting: BTreeMap::new(),
         awaited_seals: BTreeSet::new(),
-        lost: BTreeSet::new(),
+        lost: BTreeMap::new(),
         recovered: BTreeSet::new(),
         has_old_keys: true,
     };
@@ -98,8 +98,8 @@ struct Reconciler {
     deleting: BTreeMap<GroupId, Removal>,
     /// Split partitions whose replicas here have not applied their seals yet.
     awaited_seals: BTreeSet<GroupId>,
-    /// The replicas that have lost their items, and wait for those of another.
-    lost: BTreeSet<GroupId>,
+    /// The replicas that have lost their items, and when each asks the others for theirs again.
+    lost: BTreeMap<GroupId, tokio::time::Instant>,
     /// The partitions that were made to continue alone here, each with its epoch then.
     recovered: BTreeSet<(GroupId, u64)>,
     /// Whether the disk may have keys of tables that are gone.
@@ -113,7 +113,7 @@ impl Reconciler {
         let previous = self.adopt(catalog.clone(), is_synced);
         let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
         self.awaited_seals.clear(); // they are pending
-        self.lost.retain(|group| self.pending.contains(group)); // the others are no longer needed
+        self.lost.retain(|group, _| self.pending.contains(group)); // the others are no longer needed
         // By rising id, so a parent comes before its children.
         let mut groups = std::mem::take(&mut self.pending);
         while let Some(group) = groups.pop_first() {
@@ -210,7 +210,11 @@ impl Reconciler {
     /// or an ancestor is yet to be rebuilt.
     fn must_wait_for_owner(&self, partition: &Partition) -> io::Result<bool> {
         let table = self.catalog.tables.get(&partition.table);
-        if table.into_iter().flat_map(|it| it.ancestors(partition.group)).any(|it| self.lost.contains(&it)) {
+        if table
+            .into_iter()
+            .flat_map(|it| it.ancestors(partition.group))
+            .any(|it| self.lost.contains_key(&it))
+        {
             return Ok(true);
         }
         let is_child = partition.format >= format::SPLITS && partition.initial_members == 0;

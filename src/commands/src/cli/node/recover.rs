@@ -59,6 +59,8 @@ pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     config.encryption_key = arguments.encryption_key.or(config.encryption_key);
     let environment = serve::unlock(&config).await?;
     let failed = |error| Error::Node(serve::chain(&error));
+    watertable_storage::keep_condemned(&config.data.join("items"))
+        .map_err(|error| Error::Node(serve::chain(&error)))?;
     let recovery = Recovery::open(&config.data, &environment).map_err(failed)?;
     let bar = progress(global.output, recovery.survey_steps(), "reading logs {bar:30} {percent} % {elapsed}");
     let survey = recovery.survey(&|| bar.inc(1)).map_err(failed)?;
@@ -130,6 +132,11 @@ fn show(survey: &Survey) -> Result<(), Error> {
     });
     print_table(["table", "partitions here", "newest change here", "complete until", ""], rows)?;
     print_line("")?;
+    if survey.is_damaged {
+        print_line(
+            "The item store is damaged. A table that stays unreadable must be restored from a backup.",
+        )?;
+    }
     print_line("Global indexes are built anew when the node starts.")?;
     show_transactions(&survey.transactions)?;
     Ok(print_line("")?)
@@ -187,5 +194,6 @@ fn to_json(survey: &Survey, recovered: Option<&str>) -> serde_json::Value {
         "node": survey.node.0, "cluster": survey.cluster_id, "newCluster": recovered,
         "lostNodes": survey.others.iter().map(|(node, _)| node.0).collect::<Vec<_>>(),
         "tables": tables.collect::<Vec<_>>(), "transactions": transactions_json(&survey.transactions),
+        "itemsDamaged": survey.is_damaged,
     })
 }

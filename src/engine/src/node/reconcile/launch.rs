@@ -4,12 +4,13 @@
 //! part. Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io,
     sync::{Arc, PoisonError},
     time::Duration,
 };
 
+use tokio::time::Instant;
 use watertable_core::{
     catalog::{Catalog, Partition},
     model::id::GroupId,
@@ -28,13 +29,13 @@ const ELECTION_DELAY: Duration = Duration::from_secs(3);
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 
 /// Starts a replica. Returns `false` if it was not started: the disk is too full for it, the catalog has changed, or
-/// it waits for its items. `lost` has the groups that wait so.
+/// it waits for its items. `lost` has the groups that wait so, and when each asks again.
 pub(super) async fn start_replica(
     node: &Node,
     catalog: &Catalog,
     partition: &Partition,
     timing: Timing,
-    lost: &mut BTreeSet<GroupId>,
+    lost: &mut BTreeMap<GroupId, Instant>,
 ) -> io::Result<bool> {
     let shared = &node.shared;
     let group = partition.group;
@@ -58,11 +59,18 @@ pub(super) async fn start_replica(
         calls: machine.calls(),
         readers: machine.readers(),
     };
-    if machine.is_lost() || (shared.items.is_damaged() && shared.items.is_hidden(group)) {
-        if lost.insert(group) {
+    if machine.is_lost() || machine.is_blocked() {
+        let began = Instant::now();
+        let retry_at = lost.entry(group).or_insert_with(|| {
             tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
+            began
+        });
+        if began < *retry_at || machine.is_blocked() {
+            return Ok(false);
         }
         if !rebuild(node, group, &mut machine).await? {
+            // Others may stay behind or damaged for long: most of the time, they should not have to send their items.
+            *retry_at = Instant::now() + 4 * began.elapsed();
             return Ok(false);
         }
     }
@@ -152,19 +160,12 @@ async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) ->
     if others.is_empty() {
         return Err(io::Error::other("its items are lost, and there is no other replica to get them from"));
     }
-    let mut wasted = Duration::ZERO;
     for other in others {
-        let started = tokio::time::Instant::now();
         match node.pull_snapshot(group, *other).await {
             Ok(spool) if machine.rebuild(&spool)? => return Ok(true),
-            Ok(_) => {
-                tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying");
-                wasted += started.elapsed();
-            }
+            Ok(_) => tracing::warn!(group = group.0, node = other.0, "a snapshot is too old; retrying"),
             Err(error) => tracing::debug!(%error, "could not get a snapshot; retrying"),
         }
     }
-    // A replica that is behind may stay so for long: most of the time, it should not have to send all its items.
-    tokio::time::sleep(4 * wasted).await;
     Ok(false)
 }
