@@ -59,22 +59,9 @@ pub(super) async fn start_replica(
         calls: machine.calls(),
         readers: machine.readers(),
     };
-    if machine.is_lost() || machine.is_blocked() {
-        let began = Instant::now();
-        let retry_at = lost.entry(group).or_insert_with(|| {
-            tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
-            began
-        });
-        if began < *retry_at || machine.is_blocked() {
-            return Ok(false);
-        }
-        if !rebuild(node, group, &mut machine).await? {
-            // Others may stay behind or damaged for long: most of the time, they should not have to send their items.
-            *retry_at = Instant::now() + 4 * began.elapsed();
-            return Ok(false);
-        }
+    if !ensure_items(node, group, &mut machine, lost).await? {
+        return Ok(false);
     }
-    lost.remove(&group);
     let config = GroupConfig {
         group,
         peers: shared.peers.clone(),
@@ -147,6 +134,32 @@ async fn campaign(member: Group) {
         tokio::time::sleep(delay).await;
         delay = delay * 3 / 2;
     }
+}
+
+/// Rebuilds a replica's items if they are lost and an attempt is due. Returns whether it has them.
+async fn ensure_items(
+    node: &Node,
+    group: GroupId,
+    machine: &mut PartitionMachine,
+    lost: &mut BTreeMap<GroupId, Instant>,
+) -> io::Result<bool> {
+    if machine.is_lost() || machine.is_blocked() {
+        let began = Instant::now();
+        let retry_at = lost.entry(group).or_insert_with(|| {
+            tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
+            began
+        });
+        if began < *retry_at || machine.is_blocked() {
+            return Ok(false);
+        }
+        if !rebuild(node, group, machine).await? {
+            // Others may stay behind or damaged for long: most of the time, they should not have to send their items.
+            *retry_at = Instant::now() + 4 * began.elapsed();
+            return Ok(false);
+        }
+    }
+    lost.remove(&group);
+    Ok(true)
 }
 
 /// Replaces the lost items of a replica with those of another one, before it takes part again. Asks each one once, and returns
