@@ -5,7 +5,7 @@
 //! that they still do.
 
 use super::{
-    Actor, ArchivePlan, Attribute, Fault, FaultKind, FunctionPlan, Habit, Habits, Held, IndexPlan,
+    Actor, ArchivePlan, Archivist, Attribute, Fault, FaultKind, FunctionPlan, Habit, Habits, Held, IndexPlan,
     LARGE_BYTES, Plan, Role, Scenario, TablePlan, View, indexes::BATCHES, transactions::OPENING_MS,
 };
 use crate::entropy::Random;
@@ -44,6 +44,8 @@ const RACES: &[fn(Race) -> Race] = &[
     deaf_coordinators,
     retentions_behind_catalogs,
     archives_behind_splits,
+    archives_ahead_of_locks,
+    deletions_ahead_of_locks,
 ];
 
 /// The seed that aims at the same window as `seed`, for the `round`th time.
@@ -106,6 +108,23 @@ impl Race {
     fn with_bank(mut self, pace_ms: u64) -> Self {
         self.plan.tables.clear();
         self.with(1, &Role::Bank { partitions: 3, pace_ms, unnamed_percent: 0, is_audited: false })
+    }
+
+    /// Adds an archivist with busy clerks, in place of the table.
+    fn with_archivist(mut self, partitions: u32, deletes_ms: Option<u64>) -> Self {
+        self.plan.tables.clear();
+        self.plan.archive = Some(ArchivePlan { interval_ms: 400, local_retention_ms: None });
+        let period_ms = Some(3_600_000);
+        let habits =
+            Archivist { partitions, pace_ms: 5, pad_bytes: 20, has_index: false, period_ms, deletes_ms };
+        self.with(1, &Role::Archivist(habits))
+    }
+
+    /// Adds a brief loss of power of all machines. The transactions under way keep their locks for seconds.
+    fn blackout(mut self, at_ms: u64) -> Self {
+        let kind = FaultKind::PowerLossOfAll { seed: self.random.next() };
+        self.plan.faults.push(Fault { at_ms, for_ms: 50, kind });
+        self
     }
 
     /// Adds a fault that lasts all the time.
@@ -443,4 +462,17 @@ fn archives_behind_splits(mut race: Race) -> Race {
     (table.partitions, table.ids, table.retention_ms) = (2, 8, local_ms);
     let retainer = Role::Retainer { after_ms: 2_800, retention_ms: 600_000 };
     race.with(3, &writer(60, 0)).with(1, &retainer).always(splits).always(splits)
+}
+
+/// Tables are restored to their latest moment while a committed transaction still has a lock.
+fn archives_ahead_of_locks(mut race: Race) -> Race {
+    race.plan.faults_ms = 12_000;
+    race.with_archivist(2, None).blackout(4_000).blackout(8_000)
+}
+
+/// A table that has committed a transaction is deleted while another still has its lock.
+fn deletions_ahead_of_locks(mut race: Race) -> Race {
+    let at_ms = 1_800;
+    race.plan.faults_ms = 7_000;
+    race.with_archivist(1, Some(at_ms)).blackout(at_ms)
 }
