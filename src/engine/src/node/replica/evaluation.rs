@@ -30,6 +30,7 @@ impl ReplicaLoop {
         let mut encoder = entry::Encoder::new(term, self.next_timestamp());
         let mut responses = Vec::with_capacity(self.backlog.len());
         let wants_old = self.wants_old();
+        let is_deleted = self.is_table_deleted();
         // Nothing is in flight, so these are the indexes and the readers at this entry.
         let (indexes, mut has_locks) = {
             let published = self.state.borrow();
@@ -51,6 +52,8 @@ impl ReplicaLoop {
                     let len_before = encoder.len();
                     let result = match self.previous_response(&write, &responses) {
                         Some(result) => result,
+                        // Its shard may be closed and its history ended, so the change would be in neither.
+                        None if is_deleted => Err(Error::no_table()),
                         None if has_locks && self.is_locked(&write.key) => Err(Error::Conflict),
                         None => self.evaluate(&write, wants_old, &indexes, &mut encoder),
                     };
