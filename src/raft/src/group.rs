@@ -223,7 +223,8 @@ impl Group {
         let acks = AckTracker::new(config.monotonic);
         let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
         let shared_leadership = Arc::<OnceLock<Leadership>>::default();
-        let (backlogs, rival) = (Backlogs::default(), Rival::default());
+        let backlogs = Backlogs::default();
+        let rival = Rival::default();
         let network = NetworkFactory {
             throttle: config.throttle,
             leadership: shared_leadership.clone(),

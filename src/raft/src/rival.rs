@@ -64,7 +64,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_gives_way_only_to_a_better_candidate_of_its_term_and_only_briefly() {
-        let (rival, own) = (Rival::default(), candidate(5, 10, 2));
+        let rival = Rival::default();
+        let own = candidate(5, 10, 2);
         let sent = Instant::now();
         assert!(!rival.outranks(own, sent));
         for (term, index, node, outranks) in

@@ -28,7 +28,8 @@ pub(super) async fn run(node: Node, interval: Duration) {
 async fn check(node: &Node, interval: Duration) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut was_full, mut has_failed) = (false, false);
+    let mut was_full = false;
+    let mut has_failed = false;
     loop {
         ticks.tick().await;
         let trouble = node.items().trouble();

@@ -113,7 +113,7 @@ impl Reconciler {
         let previous = self.adopt(catalog.clone(), is_synced);
         let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
         self.awaited_seals.clear(); // they are pending
-        self.lost.retain(|group, _| self.pending.contains(group)); // the others are no longer needed
+        self.lost.retain(|group, _| self.pending.contains(group)); // a replica that waits is pending
         // By rising id, so a parent comes before its children.
         let mut groups = std::mem::take(&mut self.pending);
         while let Some(group) = groups.pop_first() {
