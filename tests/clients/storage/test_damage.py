@@ -110,6 +110,9 @@ def test_the_last_node_with_items_keeps_them_and_passes_on_the_intact_tables(tmp
         last.wait(lambda: "is kept until other replicas have all its items" in (last.folder / "log").read_text())
         assert last.scan("kept", ConsistentRead=True) == KEPT
         assert "is damaged" in last.health()
+        until("the status says so", lambda: "3 replicas, 1 alive: table bad cannot be written" in last.health())
+        assert "has lost its items of table bad" in last.health()
+        assert "wait for their items" in run("recover", "--partition", 1, "--endpoint", last.address, code=2)
 
         last.db.delete_table(TableName="bad")
         last.run("stream", "discard", "bad", "--yes")

@@ -59,9 +59,12 @@ fn assess_group(
     let is_caught_up = |node: &NodeId| {
         replicas.get(node).is_some_and(|it| it.applied_index.saturating_add(LAG_ENTRIES_MAX) >= last)
     };
+    let is_lost = |node: &NodeId| view.reports.get(node).is_some_and(|report| report.lost.contains(&group));
+    let (lost, intact) = voters.intersection(&view.alive).copied().partition(is_lost);
     GroupHealth {
         group,
-        alive: linked(voters.intersection(&view.alive).copied().collect(), view),
+        alive: linked(intact, view),
+        lost,
         leader,
         lagging: wanted.intersection(&view.alive).filter(|node| !is_caught_up(node)).copied().collect(),
         has_wanted_voters: fits(&voters) && majorities.len() == 1,

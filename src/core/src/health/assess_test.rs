@@ -131,6 +131,28 @@ fn what_may_fail_yet_is_counted() {
 }
 
 #[test]
+fn a_replica_that_has_lost_its_items_does_not_count() {
+    let catalog = cluster(3);
+    let mut view = known(&catalog, &[1, 2, 3]);
+    let mut lose = |node| {
+        let report = view.reports.get_mut(&NodeId(node)).expect("it reports");
+        report.replicas.retain(|group, _| *group == GroupId::CATALOG);
+        report.lost = catalog.partitions.keys().copied().collect();
+        assess(&catalog, &view)
+    };
+    assert_eq!(
+        texts(&lose(3)),
+        [
+            "3 replicas, 2 alive: if one more node fails, no table can be written.",
+            "Node 3 (n3:1) has lost its items of table orders."
+        ]
+    );
+    let health = lose(1);
+    assert_eq!(texts(&health)[0], "3 replicas, 1 alive: nothing can be written, or read consistently.");
+    assert!(health.findings.iter().all(|it| it.advice.contains("Corruption")), "{health:?}");
+}
+
+#[test]
 fn what_is_not_level_is_seen() {
     let catalog = cluster(3);
     let group = *catalog.partitions.keys().next().expect("a partition");

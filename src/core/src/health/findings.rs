@@ -15,6 +15,9 @@ use crate::{
 /// Maximum number of names in a sentence; the others are only counted.
 const NAMES_MAX: usize = 5;
 
+const REBUILD_ADVICE: &str = "Replicas that have lost their items get them from an intact one. If that does not end, see \
+                              \"Corruption\" in docs/recovery.md.";
+
 /// The findings, the worst first.
 pub(crate) fn of(
     catalog: &Catalog,
@@ -30,6 +33,7 @@ pub(crate) fn of(
     findings.extend(describer.leader_finding());
     findings.extend(describer.node_findings());
     findings.extend(describer.damage_findings());
+    findings.extend(describer.loss_findings());
     findings.extend(describer.stall_findings(groups));
     findings.extend(describer.link_findings());
     findings.extend(describer.overload_finding());
@@ -60,8 +64,6 @@ impl Describer<'_> {
         for ((alive, count), groups) in alike {
             let replicas = if count == 1 { "1 replica".to_owned() } else { format!("{count} replicas") };
             let (Some(one), what) = (groups.first(), self.tables(&groups)) else { continue };
-            let missing: BTreeSet<NodeId> =
-                groups.iter().flat_map(|group| group.voters.difference(&group.alive)).copied().collect();
             if count == 0 {
                 let text = format!(
                     "{} cannot be used yet: it has no replicas.",
@@ -83,14 +85,14 @@ impl Describer<'_> {
                         format!("{replicas}, {alive} alive: nothing can be written, or read consistently.")
                     }
                 };
-                findings.push(self.lacking(&missing, Severity::Critical, text));
+                findings.push(self.lacking(&groups, Severity::Critical, text));
             } else if one.tolerated_failures() == 0 && self.catalog.nodes.len() > 1 {
                 let then = what.map_or_else(
                     || "no table can be written".to_owned(),
                     |tables| format!("{tables} cannot be written"),
                 );
                 let text = format!("{replicas}, {alive} alive: if one more node fails, {then}.");
-                findings.push(self.lacking(&missing, Severity::Warning, text));
+                findings.push(self.lacking(&groups, Severity::Warning, text));
             }
         }
         findings
@@ -147,13 +149,12 @@ impl Describer<'_> {
 
     fn of_catalog(&self, group: &GroupHealth) -> Option<Finding> {
         let (count, alive) = (group.voters.len(), group.alive.len());
-        let missing: BTreeSet<NodeId> = group.voters.difference(&group.alive).copied().collect();
         if !group.is_writable() {
             let text = format!(
                 "{alive} of the {count} nodes that keep the catalog are alive: tables, triggers and consumers cannot be \
                  created, changed or deleted."
             );
-            return Some(self.lacking(&missing, Severity::Critical, text));
+            return Some(self.lacking(&[group], Severity::Critical, text));
         }
         if group.leader.is_none() {
             let text = "The catalog has no leader at the moment: tables cannot be created or changed.";
@@ -164,7 +165,7 @@ impl Describer<'_> {
                 "{alive} of the {count} nodes that keep the catalog are alive: if one more of them fails, no table can be \
                  created or changed."
             );
-            return Some(self.lacking(&missing, Severity::Warning, text));
+            return Some(self.lacking(&[group], Severity::Warning, text));
         }
         None
     }
@@ -249,6 +250,18 @@ impl Describer<'_> {
         self.view.reports.iter().filter(|(_, report)| report.is_damaged).map(describe).collect()
     }
 
+    /// Nodes whose replicas wait for their items.
+    fn loss_findings(&self) -> Vec<Finding> {
+        let describe = |node: &NodeId| {
+            let groups: Vec<_> =
+                self.partitions.iter().filter(|it| it.lost.contains(node)).copied().collect();
+            let tables = self.some_tables(&groups)?;
+            let text = format!("{} has lost its items of {tables}.", self.name(*node));
+            Some(finding(Severity::Warning, text, REBUILD_ADVICE))
+        };
+        self.view.alive.iter().filter_map(describe).collect()
+    }
+
     /// Disks that hang or are slow, and the tables that cannot do without them.
     fn stall_findings(&self, groups: &[GroupHealth]) -> Vec<Finding> {
         let is_stalled = |node: NodeId| self.view.is_stalled(node);
@@ -329,6 +342,8 @@ impl Describer<'_> {
             "Start the nodes that are down. `watertable cluster plan` shows what is still to move."
         } else if self.view.alive.iter().any(|node| self.view.is_stalled(*node)) {
             "Check the disks that hang or are slow."
+        } else if !self.loss_findings().is_empty() {
+            REBUILD_ADVICE
         } else if !self.link_findings().is_empty() {
             "Check the network between the nodes that do not reach each other."
         } else {
@@ -339,7 +354,7 @@ impl Describer<'_> {
     /// Replicas that are catching up, being added or being moved.
     fn change_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        let behind = self.partitions.iter().flat_map(|group| &group.lagging);
+        let behind = self.partitions.iter().flat_map(|group| group.lagging.difference(&group.lost));
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
         behind.for_each(|node| *counts.entry(*node).or_default() += 1);
         for (node, count) in counts {
@@ -384,12 +399,18 @@ impl Describer<'_> {
     }
 
     /// A finding about groups that have too few voters alive.
-    fn lacking(&self, missing: &BTreeSet<NodeId>, severity: Severity, text: String) -> Finding {
+    fn lacking(&self, groups: &[&GroupHealth], severity: Severity, text: String) -> Finding {
+        let missing: BTreeSet<NodeId> =
+            groups.iter().flat_map(|it| &(&it.voters - &it.alive) - &it.lost).collect();
+        let has_lost = groups.iter().any(|group| !group.lost.is_empty());
+        if missing.is_empty() && has_lost {
+            return finding(severity, text, REBUILD_ADVICE);
+        }
         if missing.is_empty() {
             return finding(severity, text, "Have three nodes at least: start more with --join.");
         }
-        let is_consequence = missing.is_disjoint(&self.view.alive);
-        Finding { is_consequence, ..finding(severity, text, self.restart_advice(missing)) }
+        let is_consequence = !has_lost && missing.is_disjoint(&self.view.alive);
+        Finding { is_consequence, ..finding(severity, text, self.restart_advice(&missing)) }
     }
 
     fn restart_advice(&self, missing: &BTreeSet<NodeId>) -> String {

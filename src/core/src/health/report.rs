@@ -17,6 +17,9 @@ pub struct NodeReport {
     /// Whether it has found damage in its item store.
     #[serde(default)]
     pub is_damaged: bool,
+    /// The groups whose replicas here have lost their items, and wait for those of another.
+    #[serde(default)]
+    pub lost: BTreeSet<GroupId>,
     /// The nodes that it reaches only through another.
     #[serde(default)]
     pub cut_off: BTreeSet<NodeId>,
@@ -134,8 +137,10 @@ pub struct GroupHealth {
     pub voters: BTreeSet<NodeId>,
     /// The sets of voters that each need a majority: two during a change of members, otherwise one.
     pub majorities: Vec<BTreeSet<NodeId>>,
-    /// The voters that are alive. With cut links between them: the most that one of them reaches.
+    /// The voters that are alive and have their items. With cut links between them: the most that one of them reaches.
     pub alive: BTreeSet<NodeId>,
+    /// The voters that are alive, but have lost their items.
+    pub lost: BTreeSet<NodeId>,
     /// Its leader.
     pub leader: Option<NodeId>,
     /// Live nodes that should have a replica, and have none yet or one that is behind.

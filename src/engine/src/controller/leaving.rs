@@ -39,7 +39,7 @@ pub(super) async fn step(node: &Node) -> bool {
     let moving = health.groups.iter().filter(is_moving).count();
     // While a partition has no leader though it could have one, the leaving node may hold its only complete replica.
     let is_needed = |group: &GroupHealth| {
-        let awaits_election = group.leader.is_none() && group.is_writable();
+        let awaits_election = group.leader.is_none() && (group.is_writable() || !group.lost.is_empty());
         group.group != GroupId::CATALOG && (awaits_election || group.voters.contains(&leaving))
     };
     let command = if catalog.replicas_on(leaving) > 0 {

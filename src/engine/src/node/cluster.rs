@@ -304,6 +304,7 @@ impl NodeRequest for GetCondition {
             is_full: node.shared.log.is_full(),
             is_stalled: node.shared.peers.is_stalled(node.id()),
             is_damaged: node.shared.items.is_damaged(),
+            lost: node.shared.lost.groups(),
             cut_off: node.shared.peers.cut_off(),
             is_throttling: node.metrics().is_throttling(),
             foreign_joins: node.shared.foreign_joins.addresses(),

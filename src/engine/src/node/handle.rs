@@ -35,6 +35,7 @@ use super::{
     archive::ArchiveAccess,
     join_check::ForeignJoins,
     planning::Planning,
+    reconcile::LostReplicas,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
     shards::entry_cache::EntryCache,
@@ -95,6 +96,7 @@ pub(super) struct Shared {
     pub leader_hints: LeaderHints,
     pub unlisted_rollovers: UnlistedRollovers,
     pub foreign_joins: ForeignJoins,
+    pub lost: LostReplicas,
     /// See [`Node::is_impaired`].
     pub is_impaired: AtomicBool,
     /// See [`Node::ensure_not_frozen`].

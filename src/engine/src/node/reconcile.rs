@@ -9,6 +9,7 @@
 
 mod birth;
 mod launch;
+mod lost;
 mod removal;
 pub(super) mod survivor;
 
@@ -26,6 +27,7 @@ use watertable_core::{
 };
 use watertable_raft::Timing;
 
+pub(super) use self::lost::LostReplicas;
 use self::removal::Removal;
 use super::{Node, Replica, replica::rest};
 
@@ -47,7 +49,6 @@ pub(super) async fn run(node: Node, timing: Timing) {
         jobs: FuturesUnordered::new(),
         deleting: BTreeMap::new(),
         awaited_seals: BTreeSet::new(),
-        lost: BTreeMap::new(),
         recovered: BTreeSet::new(),
         has_old_keys: true,
     };
@@ -98,8 +99,6 @@ struct Reconciler {
     deleting: BTreeMap<GroupId, Removal>,
     /// Split partitions whose replicas here have not applied their seals yet.
     awaited_seals: BTreeSet<GroupId>,
-    /// The replicas that have lost their items, and when each asks the others for theirs again.
-    lost: BTreeMap<GroupId, tokio::time::Instant>,
     /// The partitions that were made to continue alone here, each with its epoch then.
     recovered: BTreeSet<(GroupId, u64)>,
     /// Whether the disk may have keys of tables that are gone.
@@ -113,7 +112,7 @@ impl Reconciler {
         let previous = self.adopt(catalog.clone(), is_synced);
         let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
         self.awaited_seals.clear(); // they are pending
-        self.lost.retain(|group, _| self.pending.contains(group)); // a replica that waits is pending
+        node.shared.lost.retain(|group| self.pending.contains(&group)); // a replica that waits is pending
         // By rising id, so a parent comes before its children.
         let mut groups = std::mem::take(&mut self.pending);
         while let Some(group) = groups.pop_first() {
@@ -201,8 +200,7 @@ impl Reconciler {
 
     /// Returns `false` if that must be tried again.
     async fn start(&mut self, partition: &Partition) -> Result<bool, String> {
-        let started =
-            launch::start_replica(&self.node, &self.catalog, partition, self.timing, &mut self.lost).await;
+        let started = launch::start_replica(&self.node, &self.catalog, partition, self.timing).await;
         started.map_err(|error| does_not_start(partition.group, &error))
     }
 
@@ -210,11 +208,9 @@ impl Reconciler {
     /// or an ancestor is yet to be rebuilt.
     fn must_wait_for_owner(&self, partition: &Partition) -> io::Result<bool> {
         let table = self.catalog.tables.get(&partition.table);
-        if table
-            .into_iter()
-            .flat_map(|it| it.ancestors(partition.group))
-            .any(|it| self.lost.contains_key(&it))
-        {
+        let lost = &self.node.shared.lost;
+        if table.into_iter().flat_map(|it| it.ancestors(partition.group)).any(|it| lost.contains(it)) {
+            lost.insert(partition.group);
             return Ok(true);
         }
         let is_child = partition.format >= format::SPLITS && partition.initial_members == 0;

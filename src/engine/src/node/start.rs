@@ -24,8 +24,8 @@ use watertable_net::{
 };
 use watertable_raft::{self as raft, Group, LogStore, Throttle};
 use watertable_runtime::{
-    Clock, DataKeyError, Environment, Identity, JoinError, Listening, MasterKeys, Milliseconds, Other, Pulse,
-    Readiness, Tasks, encryption_of,
+    Clock, DataKeyError, Environment, Identity, JoinError, Listening, MasterKeys, Other, Pulse, Readiness,
+    Tasks, encryption_of,
 };
 use watertable_storage as storage;
 use watertable_wire::rpc::{Io, Secret, stands_for_all};
@@ -186,8 +186,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
     secrets.save_before_start(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
-    let (timing, monotonic) = (settings.timing, environment.monotonic.clone());
-    let catalog_group = start_catalog(&log, &peers, machine, is_first_node, timing, monotonic).await?;
+    let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
     let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,
@@ -230,6 +229,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         foreign_joins: Default::default(),
         is_impaired: Default::default(),
         is_frozen: Default::default(),
+        lost: Default::default(),
         conditions: Default::default(),
         readiness: Default::default(),
     };
@@ -269,8 +269,8 @@ async fn start_catalog(
     peers: &Peers,
     machine: CatalogMachine,
     is_first_node: bool,
-    options: raft::Timing,
-    monotonic: Milliseconds,
+    settings: &Settings,
+    environment: &Environment,
 ) -> Result<Group, StartError> {
     let log_store = LogStore::new(log.clone(), GroupId::CATALOG);
     if is_first_node && log_store.is_empty() {
@@ -282,11 +282,11 @@ async fn start_catalog(
         peers: peers.clone(),
         log_store,
         machine: Box::new(machine),
-        timing: options,
+        timing: settings.timing,
         election_delay: Duration::ZERO,
         fence: None,
         throttle: Throttle::new(u64::MAX).into(), // the catalog is small, and a new node needs it first
-        monotonic,
+        monotonic: environment.monotonic.clone(),
     });
     member.await.map_err(io_error("could not start the catalog"))
 }

@@ -4,7 +4,6 @@
 //! part. Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
 use std::{
-    collections::BTreeMap,
     io,
     sync::{Arc, PoisonError},
     time::Duration,
@@ -29,13 +28,12 @@ const ELECTION_DELAY: Duration = Duration::from_secs(3);
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 
 /// Starts a replica. Returns `false` if it was not started: the disk is too full for it, the catalog has changed, or
-/// it waits for its items. `lost` has the groups that wait so, and when each asks again.
+/// it waits for its items.
 pub(super) async fn start_replica(
     node: &Node,
     catalog: &Catalog,
     partition: &Partition,
     timing: Timing,
-    lost: &mut BTreeMap<GroupId, Instant>,
 ) -> io::Result<bool> {
     let shared = &node.shared;
     let group = partition.group;
@@ -59,7 +57,7 @@ pub(super) async fn start_replica(
         calls: machine.calls(),
         readers: machine.readers(),
     };
-    if !ensure_items(node, group, &mut machine, lost).await? {
+    if !ensure_items(node, group, &mut machine).await? {
         return Ok(false);
     }
     let config = GroupConfig {
@@ -137,28 +135,21 @@ async fn campaign(member: Group) {
 }
 
 /// Rebuilds a replica's items if they are lost and an attempt is due. Returns whether it has them.
-async fn ensure_items(
-    node: &Node,
-    group: GroupId,
-    machine: &mut PartitionMachine,
-    lost: &mut BTreeMap<GroupId, Instant>,
-) -> io::Result<bool> {
+async fn ensure_items(node: &Node, group: GroupId, machine: &mut PartitionMachine) -> io::Result<bool> {
+    let lost = &node.shared.lost;
     if machine.is_lost() || machine.is_blocked() {
         let began = Instant::now();
-        let retry_at = lost.entry(group).or_insert_with(|| {
-            tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
-            began
-        });
-        if began < *retry_at || machine.is_blocked() {
+        let may_ask = lost.insert(group);
+        if !may_ask || machine.is_blocked() {
             return Ok(false);
         }
         if !rebuild(node, group, machine).await? {
             // Others may stay behind or damaged for long: most of the time, they should not have to send their items.
-            *retry_at = Instant::now() + 4 * began.elapsed();
+            lost.postpone(group, Instant::now() + 4 * began.elapsed());
             return Ok(false);
         }
     }
-    lost.remove(&group);
+    lost.retain(|other| other != group);
     Ok(true)
 }
 

@@ -66,7 +66,7 @@ impl Node {
             .is_some_and(|it| it.placement.obsolete.contains_key(&node))
     }
 
-    /// Finds the replica with which a partition could continue. Errors: it has a majority, and needs no recovery.
+    /// Finds the replica with which a partition could continue. Errors: most of its nodes are alive.
     pub(crate) async fn survey_partition(&self, group: GroupId) -> Result<PartitionRecovery, Error> {
         self.catch_up().await?;
         self.require_format(format::SPLITS, "recoveries of single partitions")?;
@@ -81,9 +81,7 @@ impl Node {
         let has_majority =
             |nodes: &[NodeId]| 2 * nodes.iter().filter(|it| self.is_alive(**it)).count() > nodes.len();
         if has_majority(partition.holders()) && has_majority(&partition.replicas) {
-            return Err(Error::Invalid(format!(
-                "most replicas of partition {group} are alive: it needs no recovery"
-            )));
+            return Err(self.refuse_recovery(group).await);
         }
         let held = inventories.iter().filter(|(node, _)| partition.holders().contains(node));
         let logs = held.filter_map(|(node, inventory)| {
@@ -91,6 +89,20 @@ impl Node {
             Some((*node, replica.last_index))
         });
         Ok(PartitionRecovery { survivor: logs.max_by_key(|(_, last)| *last), partition })
+    }
+
+    /// Why a partition is not recovered while most of its nodes are alive.
+    async fn refuse_recovery(&self, group: GroupId) -> Error {
+        let groups = self.health(true).await.groups;
+        let waits = groups.iter().any(|it| it.group == group && !it.is_writable() && !it.lost.is_empty());
+        Error::Invalid(if waits {
+            format!(
+                "replicas of partition {group} wait for their items, and a recovery would discard their logs: see \
+                 `watertable cluster status`, and \"Corruption\" in docs/recovery.md"
+            )
+        } else {
+            format!("most replicas of partition {group} are alive: it needs no recovery")
+        })
     }
 
     /// Begins the recovery.

@@ -1,0 +1,45 @@
+//! The replicas of a node that have lost their items. They take no part in their groups until they have them back.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use tokio::time::Instant;
+use watertable_core::model::id::GroupId;
+
+/// Their groups, and when each may ask the other replicas for their items.
+#[derive(Default)]
+pub(crate) struct LostReplicas(Mutex<BTreeMap<GroupId, Instant>>);
+
+impl LostReplicas {
+    pub(crate) fn groups(&self) -> BTreeSet<GroupId> {
+        self.lock().keys().copied().collect()
+    }
+
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.lock().contains_key(&group)
+    }
+
+    /// Adds a replica, unless it is known. Returns whether it may ask now.
+    pub(super) fn insert(&self, group: GroupId) -> bool {
+        let now = Instant::now();
+        let retry_at = *self.lock().entry(group).or_insert_with(|| {
+            tracing::warn!(group = group.0, "the items are lost: they are rebuilt from another replica");
+            now
+        });
+        retry_at <= now
+    }
+
+    pub(super) fn postpone(&self, group: GroupId, retry_at: Instant) {
+        self.lock().insert(group, retry_at);
+    }
+
+    pub(super) fn retain(&self, is_lost: impl Fn(GroupId) -> bool) {
+        self.lock().retain(|group, _| is_lost(*group));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
