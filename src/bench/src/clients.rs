@@ -101,7 +101,7 @@ pub(super) struct Tally {
     pub calls: u64,
     /// Items read or written by them.
     pub items: u64,
-    /// Bytes of the items' values.
+    /// Bytes of the values that were written, and of the answers to reads.
     pub bytes: u64,
     /// Failed calls by kind of error, and calls that missed items.
     pub errors: BTreeMap<String, u64>,
