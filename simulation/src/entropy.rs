@@ -112,6 +112,20 @@ impl Random {
         self.below(100) < chance
     }
 
+    /// Text of `least` to `most` bytes. Only one in four compresses: the others fill sectors, segments and disks.
+    pub fn text(&mut self, least: u64, most: u64) -> String {
+        const ONES: u64 = u64::from_le_bytes([1; 8]);
+        let length = self.between(least, most) as usize;
+        let mut noise = Self(mix(self.0));
+        let mut text = vec![b'a'; length];
+        if !noise.percent(25) {
+            for word in text.as_chunks_mut().0 {
+                *word = ((noise.next() & (ONES * 15)) + ONES * u64::from(b'a')).to_le_bytes();
+            }
+        }
+        String::from_utf8(text).expect("they are letters")
+    }
+
     /// A random one of several.
     pub fn pick<'a, T>(&mut self, several: &'a [T]) -> &'a T {
         &several[self.below(several.len() as u64) as usize]
@@ -122,7 +136,17 @@ impl Random {
 mod tests {
     use std::collections::HashMap;
 
+    use watertable_core::partition::entry::compress;
+
     use super::*;
+
+    #[test]
+    fn most_texts_keep_their_size_in_the_log() {
+        let mut random = Random::new(1, "texts");
+        let texts = (0..100).map(|_| random.text(20_000, 20_000));
+        let kept = texts.filter(|text| compress(text.clone().into()).len() == text.len()).count();
+        assert!((60..90).contains(&kept), "{kept}");
+    }
 
     #[test]
     fn a_seed_decides_the_order_of_hash_maps() {

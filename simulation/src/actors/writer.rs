@@ -76,8 +76,7 @@ impl Writer {
     }
 
     pub fn pad(&mut self) -> String {
-        let length = self.cast.random.between(0, self.pad_bytes) as usize;
-        "abcdefghijklmnopqrstuvwxyz".chars().cycle().take(length).collect()
+        self.cast.random.text(0, self.pad_bytes)
     }
 
     fn any_change(&mut self, operation: u64, key: &Item) -> Change {

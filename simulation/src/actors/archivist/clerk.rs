@@ -88,7 +88,7 @@ impl Clerk {
         if self.random.percent(30) {
             return ("DeleteItem", json!({"TableName": table.as_str(), "Key": {"id": id}}));
         }
-        let pad = "x".repeat(self.random.between(self.habits.pad_bytes / 2, self.habits.pad_bytes) as usize);
+        let pad = self.random.text(self.habits.pad_bytes / 2, self.habits.pad_bytes);
         let item = json!({"id": id, "n": {"N": "0"}, "w": {"N": w.to_string()}, "pad": {"S": pad}});
         ("PutItem", json!({"TableName": table.as_str(), "Item": item}))
     }
