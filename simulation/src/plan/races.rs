@@ -12,6 +12,18 @@ use crate::entropy::Random;
 
 const NODES: usize = 3;
 
+const FUNCTION: FunctionPlan = FunctionPlan {
+    batch_size: 1,
+    parallel: 1,
+    window_ms: 0,
+    retries: None,
+    bisects: false,
+    habits: Habits::Fails,
+    timeout_ms: 500,
+    concurrency: None,
+    absence_ms: 0,
+};
+
 const RACES: &[fn(Race) -> Race] = &[
     torn_frames,
     truncations,
@@ -46,6 +58,9 @@ const RACES: &[fn(Race) -> Race] = &[
     archives_behind_splits,
     archives_ahead_of_locks,
     deletions_ahead_of_locks,
+    late_settlements,
+    raised_retentions,
+    triggers_behind_splits,
 ];
 
 /// The seed that aims at the same window as `seed`, for the `round`th time.
@@ -101,6 +116,11 @@ impl Race {
     fn with(mut self, count: usize, role: &Role) -> Self {
         let actors = (0..count).map(|_| Actor { seed: self.random.next(), table: 0, role: role.clone() });
         self.plan.actors.extend(actors);
+        self
+    }
+
+    fn with_nodes(mut self, nodes: usize) -> Self {
+        self.plan = Plan { nodes, ahead_ms: vec![0; nodes], drift_ppm: vec![0; nodes], ..self.plan };
         self
     }
 
@@ -220,9 +240,11 @@ fn full_disks(mut race: Race) -> Race {
     race.with(2, &writer(30, 5_000)).every(1_500, 1_000, full).every(1_500, 1_000, full)
 }
 
-/// A node that was away needs a snapshot of several chunks.
+/// A node that was away needs a snapshot of several chunks, with a local index.
 fn large_snapshots(mut race: Race) -> Race {
     (race.plan.tables[0].ids, race.plan.tables[0].retention_ms) = (8, 1_000);
+    race.plan.tables[0].sorted = true;
+    race.plan.tables[0].indexes.push(IndexPlan { is_local: true, by: Attribute::W, held: Held::W });
     race.plan.segment_bytes = 1 << 20;
     let kind = FaultKind::Kill { node: node(&mut race.random) };
     race.plan.faults.push(Fault { at_ms: 1_000, for_ms: 8_000, kind });
@@ -412,19 +434,14 @@ fn splits_ahead_of_expiry(mut race: Race) -> Race {
 fn deaf_coordinators(mut race: Race) -> Race {
     const NODES: usize = 5;
     race.plan.tables.clear();
-    race.plan = Plan {
-        nodes: NODES,
-        faults_ms: 4_000,
-        ahead_ms: vec![0; NODES],
-        drift_ppm: vec![0; NODES],
-        ..race.plan
-    };
+    race.plan.faults_ms = 4_000;
     let kind = FaultKind::Deaf { node: race.random.below(NODES as u64) as usize };
     race.plan.faults.push(Fault { at_ms: 2_500, for_ms: 500, kind });
     for _ in 0..10 {
         race.plan.faults.push(Fault { at_ms: 2_520, for_ms: 20, kind: splits(&mut race.random) });
     }
-    race.with(3, &Role::Bank { partitions: 1, pace_ms: 2, unnamed_percent: 100, is_audited: false })
+    race.with_nodes(NODES)
+        .with(3, &Role::Bank { partitions: 1, pace_ms: 2, unnamed_percent: 100, is_audited: false })
 }
 
 /// A retention is raised while a partition's leader may not hear from the catalog's, and a slow trigger is behind.
@@ -432,25 +449,11 @@ fn retentions_behind_catalogs(mut race: Race) -> Race {
     race.plan.faults_ms = 9_000;
     let table = &mut race.plan.tables[0];
     (table.partitions, table.ids, table.retention_ms) = (8, 16, 1_000);
-    race.plan.nodes = 4;
-    race.plan.ahead_ms.push(0);
-    race.plan.drift_ppm.push(0);
     // Each node has a cut link, so none takes over the catalog.
     let cuts = [0, 1].map(|one| FaultKind::Hold { one, other: one + 2 });
     race.plan.faults.extend(cuts.map(|kind| Fault { at_ms: 500, for_ms: 8_500, kind }));
-    let function = FunctionPlan {
-        batch_size: 1,
-        parallel: 1,
-        window_ms: 0,
-        retries: None,
-        bisects: false,
-        habits: Habits::Fails,
-        timeout_ms: 500,
-        concurrency: None,
-        absence_ms: 0,
-    };
     let retainer = Role::Retainer { after_ms: 700, retention_ms: 600_000 };
-    race.with(3, &writer(300, 0)).with(1, &Role::Function(function)).with(1, &retainer)
+    race.with_nodes(4).with(3, &writer(300, 0)).with(1, &Role::Function(FUNCTION)).with(1, &retainer)
 }
 
 /// A retention first needs the archive when parents and their children have records, which stay only on the nodes.
@@ -475,4 +478,28 @@ fn deletions_ahead_of_locks(mut race: Race) -> Race {
     let at_ms = 1_800;
     race.plan.faults_ms = 7_000;
     race.with_archivist(1, Some(at_ms)).blackout(at_ms)
+}
+
+/// A leader's report that a move is done is held up until the next move has begun.
+fn late_settlements(mut race: Race) -> Race {
+    race.plan.tables[0].partitions = 2;
+    let race = race.with_nodes(4).with(1, &writer(300, 0)).every(1_000, 800, hold);
+    (0..4).fold(race, |race, _| race.always(|random| FaultKind::Moves { seed: random.next() }))
+}
+
+/// A retention is raised while the log still has the records that were trimmed.
+fn raised_retentions(mut race: Race) -> Race {
+    race.plan.faults_ms = 6_000;
+    race.plan.tables[0].retention_ms = 1_000;
+    race.with(1, &writer(60, 0)).with(1, &Role::Retainer { after_ms: 3_500, retention_ms: 3_000 })
+}
+
+/// A function takes so long for a parent's last batch that the first records of the children are trimmed.
+fn triggers_behind_splits(mut race: Race) -> Race {
+    race.plan.faults_ms = 6_000;
+    race.plan.tables[0].ids = 8;
+    race.plan.tables[0].retention_ms = 1_000;
+    let function = FunctionPlan { batch_size: 100, retries: Some(0), timeout_ms: 4_000, ..FUNCTION };
+    let race = race.with(1, &writer(200, 0)).with(10, &Role::Function(function));
+    (0..3).fold(race, |race, _| race.since(1_000, splits))
 }

@@ -176,8 +176,7 @@ fn raft_config(group: GroupId, options: Timing, is_asleep: bool) -> io::Result<C
         purge_batch_size: 1,
         max_payload_entries: 64,
         enable_pre_vote: Some(true),
-        // A leader restored in its old term would serve before it has applied its own entries, and could log
-        // different entries where its followers hold ones that it had not synced. So it needs a new election.
+        // A former leader would campaign as soon as it starts, without a pre-vote and regardless of its fence.
         enable_leader_restore: Some(false),
         enable_elect: false,         // see `run_elections`
         log_stage_capacity: Some(1), // unused statistics, which would still be allocated
