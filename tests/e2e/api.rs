@@ -361,10 +361,10 @@ async fn large_items_and_large_answers_arrive() {
         // The largest allowed item. The names and values of both attributes count.
         let id = format!("large-{id}");
         let room = 409_600 - "id".len() - id.len() - "text".len();
-        let whole = item([("id", s(id.as_str())), ("text", s("x".repeat(room)))]);
+        let whole = item([("id", s(id.as_str())), ("text", s(sample::random_text(room)))]);
         assert_eq!(whole.size(), 409_600);
         client.put_item(&new.name, &whole, NOTHING).await.expect("it is put");
-        let changed = item([("id", s(id.as_str())), ("text", s("y".repeat(room)))]);
+        let changed = item([("id", s(id.as_str())), ("text", s(sample::random_text(room).to_uppercase()))]);
         let put = client.put_item(&new.name, &changed, OLD).await.expect("it is put");
         assert_eq!(put.attributes, Some(whole));
     }

@@ -81,7 +81,7 @@ def test_the_items_of_one_request_are_read_side_by_side(tmp_path):
 def test_a_new_encrypted_replica_gets_a_snapshot_and_the_whole_stream(tmp_path):
     (tmp_path / "key").write_text(secrets.token_hex(32))
     flags = ["--encryption-key", f"file:{tmp_path}/key"]
-    written = items(*"abcdefghijklmnop", text="x" * 300_000)
+    written = items(*"abcdefghijklmnop", text=secrets.token_hex(150_000))
     with Served(tmp_path / "1", *flags) as first:
         name = first.create(written, StreamSpecification=STREAM)
         before = records(first, name)

@@ -83,7 +83,7 @@ pub fn noise(seed: u64) -> u64 {
 /// Letters that do not compress, so that they take their size in the log and the store.
 pub fn random_text(length: usize) -> String {
     static POOL: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
-        (0..400_000).map(|at| char::from(b'a' + (noise(at) % 26) as u8)).collect()
+        (0..409_600).map(|at| char::from(b'a' + (noise(at) % 26) as u8)).collect()
     });
     POOL[..length].to_owned()
 }
