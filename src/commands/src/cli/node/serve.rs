@@ -423,6 +423,7 @@ async fn environment_of(
         (None, _) if former.is_some() => {
             return Err(invalid("--former-encryption-key needs --encryption-key"));
         }
+        (None, Some(Engine::Redb)) => return Err(Error::Node(storage::Error::NoKey.to_string())),
         (None, _) => None,
     };
     Ok((environment, keys))
