@@ -263,7 +263,8 @@ impl Node {
         plain("transactions_locked_items", help, led().map(|replica| replica.state.borrow().locks).sum());
         let awake = replicas.iter().filter(|replica| !replica.group.is_asleep()).count();
         plain("raft_replicas_awake", "Replicas that send or expect heartbeats.", awake as u64);
-        let help = "Replicas of deleted tables that have stopped until somebody needs them.";
+        let help =
+            "Replicas of deleted tables and split partitions that have stopped until somebody needs them.";
         plain("raft_replicas_resting", help, self.shared.resting.count());
         // A replica that sleeps has no lag. It keeps its series, because one that comes and goes is hard to alert on.
         let mut lags: BTreeMap<GroupId, u64> =
