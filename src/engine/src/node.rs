@@ -106,4 +106,4 @@ pub(crate) use shards::reader::time_of;
 pub(crate) use shards::search::{Extent, StreamSearch};
 pub(crate) use shards::trimmer::log_retention_ms;
 pub(crate) use shards::{LOOKUPS_MAX, PAGE_BYTES, project};
-pub(crate) use start::io_error;
+pub(crate) use start::{io_error, unreadable_catalog};

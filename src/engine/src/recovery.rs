@@ -35,7 +35,7 @@ use watertable_storage::Items;
 use watertable_wire::rpc::recovered_cluster_id;
 
 use self::{replica::OfflineReplica, transactions::RecoveredCommit};
-use crate::node::{CatalogMachine, StartError, io_error};
+use crate::node::{CatalogMachine, StartError, io_error, unreadable_catalog};
 pub use transactions::{PartialTransaction, TableKey, Transactions};
 
 /// A node's data directory, opened for recovery.
@@ -96,9 +96,8 @@ impl Recovery {
         };
         let log = Log::open(environment.files.clone(), data.join("log"), options)?;
         let stores = (environment.stores)(data, encryption.as_ref())?;
-        let (machine, _) =
-            CatalogMachine::open(stores.catalog).map_err(io_error("the catalog cannot be opened"))?;
-        let catalog = machine.with_log_applied(&log).map_err(io_error("the catalog's log cannot be read"))?;
+        let (machine, _) = CatalogMachine::open(stores.catalog).map_err(unreadable_catalog)?;
+        let catalog = machine.with_log_applied(&log).map_err(unreadable_catalog)?;
         let mut replicas = BTreeMap::new();
         for partition in catalog.partitions.values() {
             let replica = OfflineReplica::open(partition, &log, &stores.items);

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use watertable_encryption::Encryption;
 
 use super::{
-    Error, batch::Writes, directory::DirectoryLock, disk::Disk, memory::Memory, redb::Redb, rounds::Rounds,
-    sled::Sled, space::FreeBytes,
+    Error, batch::Writes, directory::DirectoryLock, disk::Disk, error::catch_damage, memory::Memory,
+    redb::Redb, rounds::Rounds, sled::Sled, space::FreeBytes,
 };
 
 /// The catalog is read only when the node starts, and sled takes several times what it is allowed.
@@ -29,6 +29,10 @@ pub struct CatalogStore {
 impl CatalogStore {
     /// Opens the store in the directory `path`, which is created if missing.
     pub fn open(path: &Path, encryption: Option<&Encryption>) -> Result<Self, Error> {
+        catch_damage("open the catalog", || Self::open_engine(path, encryption))
+    }
+
+    fn open_engine(path: &Path, encryption: Option<&Encryption>) -> Result<Self, Error> {
         let lock = Arc::new(DirectoryLock::take(path)?);
         let disk: Arc<dyn Disk> = match encryption {
             None => Arc::new(Sled::open(&path.join("sled"), CACHE_BYTES, lock)?),
@@ -74,13 +78,14 @@ impl CatalogStore {
     pub fn scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let mut found = Vec::new();
         let bounds = (Bound::Included(Bytes::copy_from_slice(prefix)), Bound::Unbounded);
-        self.disk.view().range(bounds, false, &mut |key, value| {
+        let mut visit = |key: &[u8], value: &[u8]| {
             if !key.starts_with(prefix) {
                 return ControlFlow::Break(());
             }
             found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             ControlFlow::Continue(())
-        })?;
+        };
+        catch_damage("read the catalog", || self.disk.view().range(bounds, false, &mut visit))?;
         Ok(found)
     }
 

@@ -1,5 +1,6 @@
 //! Errors of the stores, grouped by what the caller does next.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use watertable_core::model::id::GroupId;
@@ -85,6 +86,14 @@ pub enum Error {
     },
 }
 
+/// Takes an engine's panic for damage.
+pub(crate) fn catch_damage<T>(
+    doing: &'static str,
+    work: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, Error> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(Error::Corrupt { doing, source: Damage::Panicked }))
+}
+
 /// How the damage was noticed.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
@@ -97,7 +106,7 @@ pub enum Damage {
     /// sled reported it.
     #[error(transparent)]
     Sled(::sled::Error),
-    /// The engine panicked while opening its files: all do on some kinds of damage.
+    /// The engine panicked while opening or reading its files: all do on some kinds of damage.
     #[error("the engine panicked")]
     Panicked,
     /// An earlier run of the process condemned the store.

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,8 +20,8 @@ use watertable_encryption::Encryption;
 use super::directory::DirectoryLock;
 use super::disk::Disk;
 use super::engine::Engine;
-use super::error::Damage;
 use super::error::io;
+use super::error::{Damage, catch_damage};
 use super::fjall::Fjall;
 use super::redb::Redb;
 use super::rounds::Rounds;
@@ -164,9 +163,9 @@ fn open_engine(
     let mut unreadable = BTreeSet::new();
     loop {
         let known = unreadable.len();
-        let opened = std::panic::catch_unwind(AssertUnwindSafe(|| open(&mut unreadable)));
+        let opened = catch_damage("open", || open(&mut unreadable));
         if unreadable.len() == known {
-            return opened.unwrap_or(Err(Error::Corrupt { doing: "open", source: Damage::Panicked }));
+            return opened;
         }
     }
 }

@@ -177,3 +177,20 @@ def test_recover_keeps_a_condemned_store_until_new_nodes_have_its_items(tmp_path
             node.restart()
             assert not metric(node, "storage_damaged")
             assert node.scan(name, ConsistentRead=True) == KEPT
+
+
+def test_a_catalog_that_is_behind_its_log_is_refused(tmp_path):
+    with Served(tmp_path) as node:
+        arn = node.describe(node.create())["TableArn"]
+
+        def is_cut():
+            for number in range(200):
+                node.db.tag_resource(ResourceArn=arn, Tags=[{"Key": "number", "Value": str(number)}])
+            [answer] = node.json("cluster", "status")["answers"]
+            return any(it["group"] == 0 and it["floorIndex"] for it in answer["replicas"])
+
+        assert any(is_cut() for _ in range(50))
+        stop(node)
+    shutil.rmtree(node.data / "catalog")
+    for command in ["recover"], ["serve", "--listen", node.address]:
+        assert "the catalog cannot be read" in run(*command, "--data", node.data, code=1)

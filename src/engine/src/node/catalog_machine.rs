@@ -112,7 +112,10 @@ impl CatalogMachine {
     fn unapplied(&self, log: &Log) -> io::Result<Vec<(Position, Bytes)>> {
         let mut proposals = Vec::new();
         let floor = log.state(GroupId::CATALOG).and_then(|state| state.floor);
-        let next = self.persisted.applied.max(floor).map_or(0, |at| at.index + 1);
+        if self.persisted.applied < floor {
+            return Err(io::Error::other("its store lacks entries that are cut from its log"));
+        }
+        let next = self.persisted.applied.map_or(0, |at| at.index + 1);
         for (at, bytes) in log.read(GroupId::CATALOG, next, u64::MAX, usize::MAX).map_err(io::Error::other)? {
             if let Payload::Proposal(proposal) = Payload::decode(at, bytes)? {
                 proposals.push((at, proposal));

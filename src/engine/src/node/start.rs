@@ -139,6 +139,10 @@ pub(crate) fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> Sta
     move |source| StartError::Io { what, source }
 }
 
+pub(crate) fn unreadable_catalog(source: io::Error) -> StartError {
+    io_error("the catalog cannot be read (see \"Corruption\" in docs/recovery.md)")(source)
+}
+
 /// A started node whose connections are not served yet.
 pub struct StartedNode {
     /// The node.
@@ -179,8 +183,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let identity = identity::load_or_create(&settings, &environment, &address).await?;
     let stores = open_stores(&settings, &environment)?;
 
-    let (machine, catalog) =
-        CatalogMachine::open(stores.catalog).map_err(io_error("the catalog does not open"))?;
+    let (machine, catalog) = CatalogMachine::open(stores.catalog).map_err(unreadable_catalog)?;
     let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
@@ -256,11 +259,14 @@ fn check_data_directory(
     let stored = machine.stored();
     check_cluster_id(identity, &stored)?;
     check_logs_exist(log, items, &stored)?;
-    let unreadable = || io_error("the catalog's log cannot be read");
-    let expected = machine.with_log_applied(log).map_err(unreadable())?;
+    let expected = machine.with_log_applied(log).map_err(unreadable_catalog)?;
     check_format(&expected, settings.format)?;
     check_partition_states(items)?;
-    Ok(LocalCatalog { is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable())?, stored, expected })
+    Ok(LocalCatalog {
+        is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable_catalog)?,
+        stored,
+        expected,
+    })
 }
 
 /// Starts this node's member of the catalog's group. The first node of a cluster bootstraps the group.
