@@ -26,6 +26,12 @@ def metrics(node):
     return {name.split("watertable_", 1)[1]: float(value) for name, value in pairs}
 
 
+def test_no_tunnel_is_opened(node):
+    connection = http.client.HTTPConnection("127.0.0.1", node.port, timeout=10)
+    connection.request("CONNECT", "/grpc.health.v1.Health/Check")
+    assert connection.getresponse().status == 404
+
+
 def test_nobody_there(tmp_path):
     absent = Served(tmp_path)
     assert f"nobody listens at {absent.address}: is `watertable serve` running?" in absent.run("table", "list", code=3)

@@ -85,6 +85,8 @@ pub(super) async fn admit(
         head.headers.entry(HOST).or_insert(host);
     }
     let admitted = match head.uri.path() {
+        // gRPC refuses with status 200, which here would say that a tunnel is open.
+        _ if head.method == Method::CONNECT => Err(endpoint::not_found()),
         _ if guard.node().tls().is_some() && !remote.is_secure => Err(match is_grpc {
             true => {
                 Status::permission_denied("this port needs TLS: use https or --ca; start a node with --tls")
