@@ -38,12 +38,12 @@ enum Command {
     /// Offer one address for all nodes in --endpoint, so that AWS's SDKs survive the loss of a node.
     Proxy(proxy::Arguments),
     /// Create, list, describe and delete tables and their indexes.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable table create airports --key iata:S")]
     Table(table::Command),
     /// Make the tables and triggers of a template of CloudFormation or SAM.
     Apply(apply::Arguments),
     /// Read and write items.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable item scan airports --limit 10")]
     Item(item::Command),
     /// Execute PartiQL statements.
     Sql(sql::Arguments),
@@ -65,29 +65,30 @@ enum Command {
     /// Keep a copy of a table of DynamoDB, or of another cluster.
     Follow(follow::Arguments),
     /// Turn streams on and off, describe them and follow them.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable stream tail airports --from trim-horizon")]
     Stream(stream::Command),
     /// Manage triggers, which call functions with the changes of tables.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable trigger list airports")]
     Trigger(trigger::Command),
     /// Share the records of a stream among programs; the cluster stores their position.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable consumer read airports search-index")]
     Consumer(consumer::Command),
     /// Send tables and their changes to PostgreSQL, NATS or OpenSearch.
     Sink(sink::Arguments),
     /// Check that a table matches the replay of its stream.
     Verify(verify::Arguments),
     /// Manage access keys, and what each may do.
+    #[command(after_help = "Example:\n  watertable key create admin")]
     Key(access_key::Arguments),
     /// Show the health of the cluster, and remove nodes.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable cluster status")]
     Cluster(cluster::Command),
     /// Make the last surviving node of a cluster continue alone.
     ///
     /// For a cluster that has lost its majority for good. The node must be stopped.
     Recover(recover::Arguments),
     /// Measure the performance of a running cluster.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable bench put --duration 10s")]
     Bench(bench::Command),
     /// Print a script that completes commands and options in a shell.
     #[command(after_help = "Example:\n  source <(watertable completions bash)")]
@@ -179,5 +180,20 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
             clap_complete::generate(shell, &mut Arguments::command(), "watertable", &mut script);
             Ok(std::io::stdout().write_all(&script)?)
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_of_every_command_has_an_example() {
+        let mut commands = vec![Arguments::command()];
+        while let Some(mut command) = commands.pop() {
+            commands.extend(command.get_subcommands().filter(|it| !it.is_hide_set()).cloned());
+            let help = command.render_long_help().to_string();
+            assert!(help.contains("\nExample"), "{help}");
+        }
     }
 }

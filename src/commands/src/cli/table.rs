@@ -42,7 +42,7 @@ pub(super) enum Command {
         table: TableName,
     },
     /// Add and delete the indexes of a table.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  watertable table index add orders by-day=day:S")]
     Index(index::Command),
     /// Delete items at a time that they contain, or no longer.
     ///
