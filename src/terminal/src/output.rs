@@ -74,6 +74,11 @@ pub fn print_pairs(pairs: &[(&str, String)]) -> io::Result<()> {
     out.flush()
 }
 
+/// A number with its noun, as in "1 item" and "2 items".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Prints one line. A line break in it is escaped.
 pub fn print_line(line: &str) -> io::Result<()> {
     print_lines(&escape(line))

@@ -14,7 +14,7 @@ use watertable_follow::{self as follow, Begun, Comparison, Follower, Origin, Rem
 use self::ends::{Ends, RETRY_TIMEOUT};
 use super::{
     Error, Global, Output,
-    output::{print_json, print_line, print_table, progress},
+    output::{counted, print_json, print_line, print_table, progress},
     ticker::{Ticker, seconds},
 };
 
@@ -237,7 +237,8 @@ async fn verify(
             String::new()
         };
         print_line(&format!(
-            "The tables are equal{but}: {source_items} items in the source, {copy_items} in the copy."
+            "The tables are equal{but}: {} in the source, {copy_items} in the copy.",
+            counted(source_items, "item")
         ))?;
     } else {
         print_table(display::DIFFERENCE_HEADING, display::difference_rows(&compared))?;

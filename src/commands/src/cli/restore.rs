@@ -12,7 +12,7 @@ use watertable_core::{catalog::archive::cluster_of, model::TableName};
 use super::{
     Error, Global, Output,
     backup::{self, POLL_INTERVAL, Waiting},
-    output::{print_json, print_line, progress},
+    output::{counted, print_json, print_line, progress},
     time::{self, format_rfc3339},
     view::short_name,
 };
@@ -388,7 +388,8 @@ fn report(
                 print_line(&format!("table {target} was restored earlier, and is left as it is"))?;
             }
             None => print_line(&format!(
-                "table {target} has the {items} items of {source} at {}",
+                "table {target} has the {} of {source} at {}",
+                counted(*items, "item"),
                 format_rfc3339(restore.time_ms)
             ))?,
         }

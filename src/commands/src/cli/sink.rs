@@ -16,7 +16,7 @@ use super::{
     delivery::Format,
     filters, flags,
     node::signals::Signals,
-    output::{print_json, print_line, print_table, progress},
+    output::{counted, print_json, print_line, print_table, progress},
     ticker::{Ticker, seconds},
     time,
 };
@@ -272,7 +272,10 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
                 "differences": listed,
             }));
         } else if differences.is_empty() {
-            print_line(&format!("Table {table} and its mirror are equal: {table_items} items."))?;
+            print_line(&format!(
+                "Table {table} and its mirror are equal: {}.",
+                counted(table_items, "item")
+            ))?;
         } else {
             let rows = differences
                 .iter()

@@ -10,7 +10,7 @@ use super::{
     Error, Global,
     flags::FormFlag,
     json::Form,
-    output::{Output, lines, print_line},
+    output::{Output, counted, lines, print_line},
     search::{SelectionFlags, parse_moment, quoted},
     tail::differences,
     ticker::Ticker,
@@ -267,8 +267,4 @@ impl Printer {
         }
         Ok(())
     }
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

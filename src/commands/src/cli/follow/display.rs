@@ -54,6 +54,7 @@ pub(super) const DIFFERENCE_HEADING: [&str; 2] = ["in the copy", "key"];
 pub(super) fn count_of_differences(compared: &Compared) -> String {
     match compared.is_cut_short {
         true => "too many items differ".to_owned(),
+        false if compared.differences.len() == 1 => "1 item differs".to_owned(),
         false => format!("{} items differ", compared.differences.len()),
     }
 }
