@@ -14,7 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Partition, Placement, Refusal, Shard, Split, placement::choose};
-use crate::model::id::{GroupId, NodeId, TableId};
+use crate::model::{
+    format,
+    id::{GroupId, NodeId, TableId},
+};
 
 /// Most partitions that [`MemberCommand::Relocate`] moves at the same time: each move copies items.
 pub const MOVES_MAX: usize = 8;
@@ -208,6 +211,9 @@ impl Catalog {
         for partition in std::mem::take(&mut self.partitions).values().cloned() {
             let placement = Placement::default();
             let mut partition = Partition { replicas: vec![me], initial_members: 0, placement, ..partition };
+            if self.format >= format::RECOVERED_REPORTS {
+                partition.leader = partition.leader.map(|_| (me, 0)); // the lost nodes may have known higher terms
+            }
             if let Some(Split::Done { voters, is_complete, .. }) = &mut partition.split {
                 (*voters, *is_complete) = (vec![me], false); // this node may not have given birth yet
             }

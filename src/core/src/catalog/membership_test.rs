@@ -178,6 +178,48 @@ fn a_survivor_goes_on_with_what_it_holds() {
     assert_eq!(catalog.status(&table_now(&catalog)), TableStatus::Active);
 }
 
+/// A cluster that was recovered from node 2, and that node's first report.
+fn recovered(format: u8, term: u64, closed: Option<u64>) -> (Catalog, GroupId) {
+    let mut catalog = Catalog { format, ..cluster(3) };
+    let table = table_now(&catalog);
+    let stream_ms = table.streams[0].stream_ms;
+    catalog.apply(Command::Member(MemberCommand::Recover {
+        cluster_id: "new".to_owned(),
+        node: NodeId(2),
+        held: table.partitions.iter().copied().collect(),
+        index_revisions: Default::default(),
+    }));
+    catalog.apply(Command::Report(vec![LeaderReport {
+        group: table.partitions[0],
+        node: NodeId(2),
+        term,
+        shards: vec![(stream_ms, 3, closed)],
+        newest_stream_ms: stream_ms,
+        trimmed: None,
+        lineage: Default::default(),
+    }]));
+    (catalog, table.partitions[0])
+}
+
+#[test]
+fn the_reports_of_a_survivor_count_even_if_it_has_missed_elections() {
+    let leader = |format| {
+        let (catalog, group) = recovered(format, 4, None);
+        catalog.partitions[&group].leader
+    };
+    assert_eq!(leader(format::RECOVERED_REPORTS), Some((NodeId(2), 4)));
+    assert_eq!(leader(format::UNDO), Some((NodeId(1), 10)), "older entries replay as they were applied");
+}
+
+#[test]
+fn a_stream_ends_if_a_survivor_has_closed_its_shard() {
+    let has_ended =
+        |format, closed| table_now(&recovered(format, 20, closed).0).streams[0].ended_ms.is_some();
+    assert!(has_ended(format::RECOVERED_REPORTS, Some(8)));
+    assert!(!has_ended(format::RECOVERED_REPORTS, None));
+    assert!(!has_ended(format::UNDO, Some(8)), "older entries replay as they were applied");
+}
+
 fn table_now(catalog: &Catalog) -> crate::catalog::Table {
     catalog.table(&name()).expect("a table").clone()
 }

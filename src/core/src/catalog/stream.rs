@@ -292,6 +292,13 @@ impl Catalog {
                     (shard.opened, shard.closed, shard.trimmed) = (*opened, *closed, false);
                     shard.rollovers =
                         report.lineage.rollovers.get(&stream.stream_ms).cloned().unwrap_or_default();
+                    // A recovered catalog may have lost the stream's end. Writes have no records, so it must not seem to be on.
+                    if closed.is_some()
+                        && report.lineage.seal.is_none()
+                        && self.format >= format::RECOVERED_REPORTS
+                    {
+                        stream.ended_ms.get_or_insert(self.last_ms);
+                    }
                 }
                 // The shard's records are all trimmed, perhaps before it was ever reported.
                 None => {

@@ -24,6 +24,8 @@ pub const NEWEST: u8 = COMPRESSION;
 pub const COMPRESSION: u8 = 16;
 /// The first format in which the archive keeps bases less than a day apart, if its period is short.
 pub const BASE_SPACING: u8 = 16;
+/// The first format in which a recovered catalog takes terms and the ends of streams from the partitions.
+pub const RECOVERED_REPORTS: u8 = 16;
 /// The first format with searches of streams, and conditions on whole items.
 pub const UNDO: u8 = 15;
 /// The first format with resolved times, exclusive members of consumers, and triggers' headers and plain records.

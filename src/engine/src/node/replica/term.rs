@@ -20,8 +20,8 @@ pub(crate) fn has_logged_indexes(table: &Table, published: &PartitionState) -> b
 }
 
 /// Whether an earlier leader has closed a shard that is open in this node's catalog. Until that catches up, nothing is
-/// written: the table may be deleted, and the change would have no record. A recovered catalog may never learn of the
-/// stream's end, but it gets the leader's report.
+/// written: the table may be deleted, and the change would have no record. A recovered catalog catches up by the
+/// leader's report.
 pub(crate) fn is_catalog_behind(table: &Table, group: GroupId, published: &PartitionState) -> bool {
     table.streams.last().is_some_and(|stream| {
         stream.ended_ms.is_none()
