@@ -30,8 +30,11 @@ tokio::task_local! {
 }
 
 /// Handles a request whose caller needs a response within `timeout`: nothing is retried for longer than that.
-pub async fn with_caller_timeout<T>(timeout: Duration, request: impl Future<Output = T>) -> T {
-    CALLER_DEADLINE.scope(Instant::now() + timeout, request).await
+pub fn with_caller_timeout<T>(
+    timeout: Duration,
+    request: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    CALLER_DEADLINE.scope(Instant::now() + timeout, request)
 }
 
 /// When the caller of the current request needs its response, if it has said so.

@@ -8,7 +8,7 @@ use watertable_core::model::id::{GroupId, NodeId};
 use watertable_wire::rpc::wire::peer::{CallRequest, CallResponse};
 
 use super::{
-    attempts::millis,
+    attempts::{caller_deadline, millis},
     wire::{AnyRequest, Request, ResultOf},
 };
 use crate::node::{Error, Node};
@@ -85,13 +85,17 @@ impl Node {
     ) -> Result<CallResponse, Error> {
         let (peers, node) = (&self.shared.peers, hop.next);
         let offset_ms = peers.clock_offset_ms(node);
-        let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
         let now_ms = self.now_ms().saturating_add_signed(offset_ms.unwrap_or(0));
-        let deadline_ms = now_ms.saturating_add(left_ms);
+        let by_its_clock =
+            |at: Instant| now_ms.saturating_add(millis(at.saturating_duration_since(Instant::now())));
+        let deadline_ms = by_its_clock(deadline);
+        let answer_by_ms =
+            caller_deadline().filter(|_| offset_ms.is_some() && request.is_write()).map_or(0, by_its_clock);
         let begin_ms = offset_ms.map_or(0, |_| now_ms.saturating_add(hop.transit_ms));
         let operation = request.to_message(self.catalog().format);
         let relay_to = if hop.target == node { 0 } else { hop.target.0 };
-        let message = CallRequest { group: group.0, operation, deadline_ms, begin_ms, id: 0, relay_to };
+        let message =
+            CallRequest { group: group.0, operation, deadline_ms, begin_ms, id: 0, relay_to, answer_by_ms };
         let streamed = request.is_small().then(|| peers.call(node, &message)).flatten();
         let response = async {
             match streamed {

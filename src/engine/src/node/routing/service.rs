@@ -24,7 +24,10 @@ use watertable_wire::rpc::{
     },
 };
 
-use super::wire::{AnyRequest, encode_error};
+use super::{
+    attempts::with_caller_timeout,
+    wire::{AnyRequest, encode_error},
+};
 use crate::node::{Error, Node};
 
 /// The longest timeout that another node may set: its estimate of this node's clock may be wrong.
@@ -37,6 +40,14 @@ fn time_left(deadline_ms: u64, begin_ms: u64, now_ms: u64) -> Option<Duration> {
     (!is_late).then(|| Duration::from_millis((deadline_ms - now_ms).min(CALL_MS_MAX)))
 }
 
+/// How soon the other node's client needs the response. `left`: how long that node waits itself.
+fn time_to_answer(answer_by_ms: u64, left: Duration, now_ms: u64) -> Duration {
+    match answer_by_ms {
+        0 => left,
+        _ => left.min(Duration::from_millis(answer_by_ms.saturating_sub(now_ms))),
+    }
+}
+
 /// Executes the request of another node.
 async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
     let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
@@ -47,12 +58,17 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
         None => Err(Error::unavailable("the call arrived too late")),
         Some(left) if call.relay_to != 0 => {
             let transit_ms = call.begin_ms.checked_sub(now_ms);
-            match node.relay(NodeId(call.relay_to), group, request, left, transit_ms).await {
+            let relayed = node.relay(NodeId(call.relay_to), group, request, left, transit_ms);
+            match with_caller_timeout(time_to_answer(call.answer_by_ms, left, now_ms), relayed).await {
                 Ok(response) => return Ok(response),
                 Err(error) => Err(error),
             }
         }
-        Some(left) => timeout(left, request.execute(&node, group)).await.unwrap_or(Err(Error::Unknown)),
+        Some(left) => {
+            let patience = time_to_answer(call.answer_by_ms, left, now_ms);
+            let execution = with_caller_timeout(patience, request.execute(&node, group));
+            timeout(left, execution).await.unwrap_or(Err(Error::Unknown))
+        }
     };
     let written = is_write.then(|| node.running_replica(group)).flatten();
     Ok(CallResponse {
@@ -262,5 +278,11 @@ mod tests {
         assert_eq!(time_left(5000, 999, 1000), None, "it should have begun earlier");
         assert_eq!(time_left(1000, 0, 1000), None, "its client has given up");
         assert_eq!(time_left(u64::MAX, 0, 1000), Some(Duration::from_millis(CALL_MS_MAX)));
+    }
+
+    #[test]
+    fn a_response_is_due_when_the_node_or_its_client_stops_waiting() {
+        let due_ms = |answer_by_ms| time_to_answer(answer_by_ms, Duration::from_secs(4), 1000).as_millis();
+        assert_eq!([0, 900, 2500, 9000].map(due_ms), [4000, 0, 1500, 4000]);
     }
 }
