@@ -205,7 +205,11 @@ impl ReplicaLoop {
                 // The writes behind it would wait without a limit, and end as unknown.
                 Event::SlowEntry if !self.group.reaches_quorum() => self.refuse_queued(no_quorum),
                 Event::SlowEntry if self.context.items.is_behind() => self.throttle_writes(Duration::ZERO),
-                Event::SlowEntry | Event::Changed => {}
+                Event::SlowEntry => {
+                    let next_check = Instant::now() + SLOW_ENTRY;
+                    self.throttle(|request| request.is_due_by(next_check));
+                }
+                Event::Changed => {}
             }
             self.update_term();
             self.process_backlog().await;
@@ -401,13 +405,17 @@ impl ReplicaLoop {
     /// Refuses the writes that have waited for at least this long.
     fn throttle_writes(&mut self, age: Duration) {
         let Some(latest) = Instant::now().checked_sub(age) else { return };
+        self.throttle(|request| request.is_load_since(latest));
+    }
+
+    fn throttle(&mut self, is_refused: impl Fn(&ReplicaRequest) -> bool) {
         loop {
             self.queue.drain(&mut self.backlog);
-            if !self.backlog.iter().any(|request| request.is_load_since(latest)) {
+            if !self.backlog.iter().any(&is_refused) {
                 return;
             }
             for request in std::mem::take(&mut self.backlog) {
-                if request.is_load_since(latest) {
+                if is_refused(&request) {
                     request.refuse(self.context.metrics.throttle());
                 } else {
                     self.backlog.push_back(request);

@@ -75,6 +75,11 @@ impl ReplicaRequest {
         }
     }
 
+    /// Whether it is a write whose caller needs the response by this time.
+    pub(crate) fn is_due_by(&self, time: Instant) -> bool {
+        matches!(self, Self::Write(.., Arrival { answer_by: Some(latest), .. }) if *latest <= time)
+    }
+
     /// The earliest stamp that the entry of a transaction's step may get.
     pub(crate) fn stamp_ms_min(&self) -> Option<u64> {
         if let Self::Step(step, ..) = self { step.stamp_ms_min() } else { None }

@@ -10,7 +10,7 @@ use watertable_core::model::limits::ENTRY_BYTES_MAX;
 
 /// A write should be answered within this time after it has reached its leader's node. Clients wait some seconds.
 const ANSWER_TIME: Duration = Duration::from_millis(1500);
-/// While an entry is in flight, the store is checked at this interval.
+/// While an entry is in flight, the store and the deadlines of waiting writes are checked at this interval.
 pub(super) const SLOW_ENTRY: Duration = Duration::from_millis(500);
 /// The size at which an entry is full while the store is behind.
 const THROTTLED_ENTRY_BYTES: usize = 64 * 1024;
