@@ -45,7 +45,7 @@ use self::{
     handle::{ControlReply, PendingResponse, Replica, ReplicaRequest, SealRequest},
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
-    term::{Term, has_logged_indexes, is_catalog_behind},
+    term::{Term, has_logged_indexes},
     throttle::{EntryTimes, Limits, SLOW_ENTRY},
 };
 use super::{Error, Metrics, shards::follow::IndexFeeds};
@@ -343,10 +343,6 @@ impl ReplicaLoop {
                     let cause = "the partition has not logged the table's new indexes yet";
                     return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
                 }
-                if self.is_catalog_behind() {
-                    let cause = "the partition's leader does not know yet why the table's stream has ended";
-                    return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
-                }
                 if self.are_indexes_lagging() {
                     let metrics = self.context.metrics.clone();
                     return self.refuse(|| metrics.throttle(), |_| true);
@@ -543,12 +539,6 @@ impl ReplicaLoop {
 
     fn is_table_deleted(&self) -> bool {
         self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.deleted_ms.is_some())
-    }
-
-    fn is_catalog_behind(&self) -> bool {
-        let catalog = self.context.catalog.borrow();
-        let table = catalog.tables.get(&self.table);
-        table.is_some_and(|table| is_catalog_behind(table, self.group.id(), &self.state.borrow()))
     }
 
     fn has_logged_indexes(&self) -> bool {

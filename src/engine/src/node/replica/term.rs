@@ -19,17 +19,6 @@ pub(crate) fn has_logged_indexes(table: &Table, published: &PartitionState) -> b
     table.index_revision <= published.indexing.indexes.revision
 }
 
-/// Whether an earlier leader has closed a shard that is open in this node's catalog. Until that catches up, nothing is
-/// written: the table may be deleted, and the change would have no record. A recovered catalog catches up by the
-/// leader's report.
-pub(crate) fn is_catalog_behind(table: &Table, group: GroupId, published: &PartitionState) -> bool {
-    table.streams.last().is_some_and(|stream| {
-        stream.ended_ms.is_none()
-            && published.shard(stream.stream_ms).is_some_and(|shard| shard.closed.is_some())
-            && stream.shards.get(&group).is_none_or(|shard| shard.closed.is_none())
-    })
-}
-
 /// The leader's state for one term. It does no IO: the replica's loop passes in what it observes.
 ///
 /// A term that has ended is never served again: it is unknown whether what was evaluated in it is in the log.
@@ -161,7 +150,7 @@ mod tests {
 
     use super::*;
     use watertable_core::{
-        catalog::{Options, Shard, Stream},
+        catalog::{Options, Stream},
         model::{
             AttributeName, KeyAttribute, KeySchema, KeyType, TableName,
             id::{HistoryId, Position, TableId},
@@ -270,20 +259,6 @@ mod tests {
         };
         let history = Some(HistoryId(1));
         assert_eq!([closes(history, 1), closes(history, 0), closes(None, 1)], [false, true, true]);
-    }
-
-    #[test]
-    fn the_catalog_is_behind_until_it_knows_of_a_closed_shard() {
-        let closed = published(5, 9, vec![ShardState { closed: Some(8), ..shard(10) }]);
-        let mut stale = table(&[(10, None)]);
-        assert!(is_catalog_behind(&stale, GROUP, &closed));
-        assert!(!is_catalog_behind(&stale, GROUP, &published(5, 9, vec![shard(10)])));
-        assert!(!is_catalog_behind(&table(&[(10, Some(20))]), GROUP, &closed));
-        assert!(!is_catalog_behind(&table(&[(10, Some(20)), (30, None)]), GROUP, &closed));
-        stale.streams[0].shards.insert(GROUP, Shard::default());
-        assert!(is_catalog_behind(&stale, GROUP, &closed));
-        stale.streams[0].shards.insert(GROUP, Shard { closed: Some(8), ..Shard::default() });
-        assert!(!is_catalog_behind(&stale, GROUP, &closed), "after a recovery, only the report arrives");
     }
 
     #[test]
