@@ -65,8 +65,8 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
             }
         }
         Some(left) => {
-            let patience = time_to_answer(call.answer_by_ms, left, now_ms);
-            let execution = with_caller_timeout(patience, request.execute(&node, group));
+            let caller_timeout = time_to_answer(call.answer_by_ms, left, now_ms);
+            let execution = with_caller_timeout(caller_timeout, request.execute(&node, group));
             timeout(left, execution).await.unwrap_or(Err(Error::Unknown))
         }
     };
