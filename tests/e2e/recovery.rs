@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use serde_json::{Value, json};
-use watertable::client::{NewTable, WriteOptions};
+use watertable::client::{NewTable, StreamViewType, WriteOptions};
 use watertable::log::{Log, Options, StdFiles};
 use watertable::model::TableName;
 use watertable::model::id::{GroupId, Position};
 
 use crate::support::cluster::{Cluster, until};
-use crate::support::history::key_in_each;
+use crate::support::history::{History, key_in_each};
 use crate::support::program::{patient, run};
 use crate::support::sample::{self, key};
 
@@ -141,4 +141,30 @@ async fn a_global_index_loses_what_its_table_has_lost_and_the_oldest_partition_i
             < items["newestChangeMs"].as_u64().expect("a time")
     );
     until("the index having both items", async || (count(&cluster) == Some(2)).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_catalog_lacks_a_deletion_takes_no_write_unless_it_is_recovered() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let new = NewTable { partitions: 1, ..sample::table("gone", Some(StreamViewType::NewImage)) };
+    client.create_table(&new).await.expect("a table is created");
+    let arn = cluster.everywhere(&new.name).await.latest_stream_arn.expect("a stream");
+    let replicas = cluster.status(0).await.expect("a status").replicas;
+    let catalog = replicas.iter().find(|it| it.group_id == GroupId::CATALOG.0).expect("the catalog");
+    client.delete_table(&new.name).await.expect("it is deleted");
+    History::read_until(&client, &arn, |_| false).await;
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.nodes[0].data.join("catalog/sled")).expect("the catalog is removed");
+    cut_logs(&cluster.nodes[0].data, &[(catalog.group_id, catalog.last_index)]);
+
+    cluster.start_all().await;
+    cluster.everywhere(&new.name).await;
+    let put = json!({"TableName": "gone", "Item": {"id": {"S": "late"}}}).to_string();
+    let (_, refusal) = cluster.nodes[0].dynamodb("PutItem", &put);
+    assert!(refusal.to_string().contains("ResourceNotFoundException"), "{refusal}");
+
+    cluster.kill(0);
+    recover(&mut cluster).await;
+    assert_eq!(cluster.nodes[0].dynamodb("PutItem", &put).0, 200);
 }

@@ -94,6 +94,7 @@ pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
 pub(crate) use archive::partitions::{Fill, lacks_first_base};
 pub(crate) use catalog_machine::CatalogMachine;
 pub(crate) use replica::{
+    deletion,
     handle::{Replica, SealRequest},
     reporter::leader_report,
 };

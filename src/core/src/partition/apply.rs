@@ -56,6 +56,9 @@ pub struct State {
     /// Whether its sizes still rest on the estimate made at its birth.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_estimated: bool,
+    /// The id of the cluster in which the table was deleted. Since format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted_in: Option<String>,
     /// Whether this replica of a split partition has a log but no items: on its node, they are the children's. This differs
     /// between replicas, and is not taken from a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -268,6 +271,30 @@ impl State {
         Ok(())
     }
 
+    fn add_shard(
+        &mut self,
+        index: u64,
+        now_ms: u64,
+        stream_ms: u64,
+        view_type: StreamViewType,
+    ) -> ApplyOutcome {
+        // A leader whose catalog is older than its log may ask again for a shard that existed already.
+        if self.open_shard().is_some() || stream_ms <= self.newest_stream_ms {
+            return ApplyOutcome::Items;
+        }
+        self.newest_stream_ms = stream_ms;
+        self.shards.push(ShardState {
+            stream_ms,
+            view_type,
+            opened: index,
+            closed: None,
+            closed_ms: None,
+            rollovers: Vec::new(),
+            since_ms: Some(now_ms + 1),
+        });
+        ApplyOutcome::Shards
+    }
+
     fn apply_control(
         &mut self,
         index: u64,
@@ -278,21 +305,7 @@ impl State {
     ) -> ApplyOutcome {
         match control {
             Control::OpenShard { stream_ms, view_type } => {
-                // A leader whose catalog is older than its log may ask again for a shard that existed already.
-                if self.open_shard().is_some() || stream_ms <= self.newest_stream_ms {
-                    return ApplyOutcome::Items;
-                }
-                self.newest_stream_ms = stream_ms;
-                self.shards.push(ShardState {
-                    stream_ms,
-                    view_type,
-                    opened: index,
-                    closed: None,
-                    closed_ms: None,
-                    rollovers: Vec::new(),
-                    since_ms: Some(now_ms + 1),
-                });
-                ApplyOutcome::Shards
+                self.add_shard(index, now_ms, stream_ms, view_type)
             }
             Control::CloseShard { stream_ms } => {
                 let shard = self.shards.iter_mut().find(|shard| shard.stream_ms == stream_ms);
@@ -339,6 +352,10 @@ impl State {
                 ApplyOutcome::Shards
             }
             Control::Stamp { .. } => ApplyOutcome::Items,
+            Control::DeleteTable { cluster_id } => {
+                self.deleted_in = Some(cluster_id);
+                ApplyOutcome::Items
+            }
             Control::Offload(offload) => {
                 if self.cut_index() < Some(offload.index) {
                     self.offloaded = Some(offload.into());

@@ -152,6 +152,11 @@ pub enum Control {
     },
     /// The records up to an entry are read from the archive, and the log is cut there.
     Offload(Offload),
+    /// The table is deleted: only prepared transactions may still change it. Since format 16.
+    DeleteTable {
+        /// The cluster whose catalog has the deletion.
+        cluster_id: String,
+    },
 }
 
 impl Control {

@@ -123,6 +123,7 @@ impl State {
             indexing,
             birth: Some(Birth { index: at.index, stream_ms: self.newest_stream_ms }),
             is_estimated: true,
+            deleted_in: self.deleted_in.clone(),
             ..Self::default()
         };
         (state, if is_first { seal.readers.clone() } else { Checkpoints::default() })

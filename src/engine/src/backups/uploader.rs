@@ -15,7 +15,7 @@ use watertable_core::{
     archive::Place,
     catalog::{
         Catalog,
-        archive::{Archive, ArchiveCommand, End, Progress, ProgressUpdate},
+        archive::{ArchiveCommand, End, Progress, ProgressUpdate},
     },
     model::id::{GroupId, HistoryId},
     partition::HistoryStart,
@@ -23,7 +23,7 @@ use watertable_core::{
 use watertable_objects::{self as objects, Store};
 
 use super::{RETRY_DELAY, bases, chunks};
-use crate::node::{Error, Node, Replica};
+use crate::node::{Error, Node, Replica, deletion};
 
 /// How often to look for work: usually, and while somebody waits for it.
 const TICK: Duration = Duration::from_millis(500);
@@ -167,7 +167,7 @@ impl<'a> Uploader<'a> {
             for group in history.members.keys().copied() {
                 if let Some(upload) = store.as_ref().and_then(|store| self.upload(catalog, store, id, group))
                 {
-                    self.begin(upload, &catalog.archive, wanted_ms, round);
+                    self.begin(upload, catalog, wanted_ms, round);
                 }
             }
         }
@@ -194,15 +194,17 @@ impl<'a> Uploader<'a> {
         })
     }
 
-    fn begin(&mut self, upload: Upload<'a>, archive: &Archive, wanted_ms: Option<u64>, round: u64) {
+    fn begin(&mut self, upload: Upload<'a>, catalog: &Catalog, wanted_ms: Option<u64>, round: u64) {
+        let archive = &catalog.archive;
         let history = &archive.histories[&upload.start.id];
         let (id, group, replica) = (upload.start.id, upload.replica.group.id(), upload.replica.clone());
         let (is_sealed, may_change) = {
             let state = replica.state.borrow();
-            (state.sealed.is_some(), state.open_shard().is_some() || state.locks > 0)
+            let lacks_deletion = deletion::due_entry(catalog, group, &state).is_some();
+            (state.sealed.is_some(), lacks_deletion || state.open_shard().is_some() || state.locks > 0)
         };
-        // A deleted table may change until its shard is closed and its locks are finished. And the first base needs the log up
-        // to its own end.
+        // A deleted table may change until the deletion is logged, its shard is closed and its locks are finished. And the
+        // first base needs the log up to its own end.
         let has_base =
             upload.start.is_inherited || upload.known.as_ref().is_some_and(|it| !it.bases.is_empty());
         let is_last = history.end == Some(End::Deleting) && !may_change && has_base;

@@ -5,6 +5,7 @@
 //! the responses.
 
 pub(super) mod dedup;
+pub(crate) mod deletion;
 mod evaluation;
 pub(super) mod handle;
 pub(super) mod queue;
@@ -534,11 +535,15 @@ impl ReplicaLoop {
         // After a recovery, the catalog may know of a split that this log lacks. The children then catch up.
         catalog.partitions.get(&self.group.id()).filter(|partition| !partition.is_split())?;
         let table = catalog.tables.get(&self.table)?;
-        self.term.next_schema_change(table, self.group.id(), self.range, &self.state.borrow())
+        let state = self.state.borrow();
+        match table.deleted_ms.and_then(|_| deletion::due_entry(&catalog, self.group.id(), &state)) {
+            Some(entry) => self.term.begin_schema_change(entry),
+            None => self.term.next_schema_change(table, self.group.id(), self.range, &state),
+        }
     }
 
     fn is_table_deleted(&self) -> bool {
-        self.context.catalog.borrow().tables.get(&self.table).is_some_and(|table| table.deleted_ms.is_some())
+        deletion::is_deleted(&self.context.catalog.borrow(), self.table, &self.state.borrow())
     }
 
     fn has_logged_indexes(&self) -> bool {
@@ -635,6 +640,7 @@ fn frees_space(control: &Control) -> bool {
     match control {
         Control::Trim { .. }
         | Control::Offload(_)
+        | Control::DeleteTable { .. }
         | Control::OpenShard { .. }
         | Control::CloseShard { .. } => true,
         Control::Progress(_) | Control::Indexes(_) | Control::BackfillExpiry { .. } => false,

@@ -106,9 +106,6 @@ impl Term {
         range: HashRange,
         published: &PartitionState,
     ) -> Option<Control> {
-        if self.is_schema_change_pending || self.retry_at.is_some() {
-            return None;
-        }
         let indexes = (!has_logged_indexes(table, published)).then(|| table.known_indexes(range.first));
         let streams = || {
             table.streams.iter().find_map(|stream| {
@@ -125,9 +122,16 @@ impl Term {
                 }
             })
         };
-        let due = indexes.map(Control::Indexes).or_else(streams);
-        self.is_schema_change_pending = due.is_some();
-        due
+        self.begin_schema_change(indexes.map(Control::Indexes).or_else(streams)?)
+    }
+
+    /// Returns the entry if it may be proposed now, and then counts it as in flight.
+    pub(crate) fn begin_schema_change(&mut self, entry: Control) -> Option<Control> {
+        if self.is_schema_change_pending || self.retry_at.is_some() {
+            return None;
+        }
+        self.is_schema_change_pending = true;
+        Some(entry)
     }
 
     pub(crate) fn on_schema_change_applied(&mut self) {
