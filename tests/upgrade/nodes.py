@@ -143,14 +143,14 @@ class Cluster:
             raise Failure(f"{name} ended with exit code {process.returncode}: {''.join(output).strip()[:1000]}")
         return json.loads(output[0])
 
-    def call(self, operation, request, node=None, service="DynamoDB", retry_seconds=TIMEOUT_SECONDS):
+    def call(self, operation, request, node=None, service="DynamoDB", retry_seconds=TIMEOUT_SECONDS, call_id=None):
         """Calls the given node, or the nodes in turn. Retries as AWS's SDKs do, with the same invocation id."""
         headers = {
             "Authorization": AUTHORIZATION,
             "Content-Type": "application/x-amz-json-1.0",
             "X-Amz-Date": time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()),
             "X-Amz-Target": f"{service}_20120810.{operation}" if service else f"watertable.v1.{operation}",
-            "amz-sdk-invocation-id": str(uuid.uuid4()),
+            "amz-sdk-invocation-id": call_id or str(uuid.uuid4()),
         }
         deadline = time.monotonic() + retry_seconds
         for attempt in itertools.count(1):

@@ -413,12 +413,21 @@ impl ReplicaLoop {
             }
             for request in std::mem::take(&mut self.backlog) {
                 if is_refused(&request) {
-                    request.refuse(self.context.metrics.throttle());
+                    self.shed(request);
                 } else {
                     self.backlog.push_back(request);
                 }
             }
         }
+    }
+
+    /// Refuses a request as throttled. The retry of an applied write gets its response instead, or it would end as unknown.
+    fn shed(&self, request: ReplicaRequest) {
+        let throttled = || self.context.metrics.throttle();
+        let ReplicaRequest::Write(write, reply, _) = request else { return request.refuse(throttled()) };
+        let applied = self.state.borrow().applied.map_or(0, |applied| applied.index);
+        let result = self.dedup.find_applied(&write, applied).unwrap_or_else(|| Err(throttled()));
+        let _ = reply.send(result); // the caller may have given up
     }
 
     /// Refuses the waiting requests that a sealed partition does not take.

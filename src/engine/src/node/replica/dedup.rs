@@ -84,6 +84,15 @@ impl Deduplicator {
         (call.tried_ms > 0 && first_attempt_ms < known_since_ms).then_some(Err(Error::Unknown))
     }
 
+    /// The response to this write if its change is in an entry up to `applied`. Unlike [`Self::find`], this may be called while an
+    /// entry is in flight.
+    pub(crate) fn find_applied(&self, write: &Write, applied: u64) -> Option<WriteResult> {
+        let (group, calls) = &self.own;
+        let id = write.call?.id;
+        let (index, ordinal) = calls.lock().find(id).filter(|(index, _)| *index <= applied)?;
+        self.output_from_log(*group, index, ordinal, id, write).transpose()
+    }
+
     /// Rebuilds the response from change `ordinal` of entry `index`, if that change belongs to this write.
     fn output_from_log(
         &self,

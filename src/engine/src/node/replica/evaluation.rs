@@ -42,10 +42,10 @@ impl ReplicaLoop {
             |encoder: &entry::Encoder| encoder.len() < ENTRY_CHANGES_MAX && encoder.bytes() < bytes_max;
         while has_space(&encoder) && start.elapsed() < EVALUATION_MAX {
             match self.backlog.pop_front_if(|request| request.is_write()) {
-                Some(ReplicaRequest::Write(_, reply, arrival))
+                Some(request @ ReplicaRequest::Write(.., arrival))
                     if self.entry_times.is_too_late(arrival, start) =>
                 {
-                    let _ = reply.send(Err(self.context.metrics.throttle())); // the caller may have given up
+                    self.shed(request);
                 }
                 Some(ReplicaRequest::Write(write, reply, _)) if !reply.is_closed() => {
                     let call = write.call.map(|call| call.id);

@@ -315,7 +315,11 @@ impl Node {
     /// Retries a write that did not happen, and also one that may have happened: the next leader recognises the id of
     /// its call, and does not apply it twice.
     async fn write_with_retries(&self, mut write: Write, started: Instant) -> Result<ItemWriteOutput, Error> {
-        let _permit = self.admit_writes(std::slice::from_mut(&mut write)).await?;
+        let _permit = match self.admit_writes(std::slice::from_mut(&mut write)).await {
+            // Only the leader may respond: it may not have applied the write yet, and would miss it in a consistent read.
+            Err(Error::Overloaded) if self.has_applied(&write) => None,
+            admitted => Some(admitted?),
+        };
         self.shared.pulse.steady().await;
         let mut attempts = Attempts::for_write(started);
         let id = write.call.map_or_else(|| CallId(self.random_id()), |call| call.id);
@@ -334,6 +338,12 @@ impl Node {
             tokio::time::sleep(RETRY_DELAY).await;
             arrived = Instant::now(); // to wait for a leader is no sign of overload
         }
+    }
+
+    /// Whether this node's replica has applied an earlier attempt of a write.
+    fn has_applied(&self, write: &Write) -> bool {
+        let replica = self.partition_of(&write.key).ok().and_then(|group| self.running_replica(group));
+        replica.zip(write.call).is_some_and(|(replica, call)| replica.calls.lock().find(call.id).is_some())
     }
 
     async fn write_once(
