@@ -42,7 +42,7 @@ use watertable_runtime::{Environment, Tasks, reached};
 use watertable_storage::Items;
 
 use self::{
-    dedup::{Deduplicator, InheritedCalls},
+    dedup::{Deduplicator, EntryCache, InheritedCalls},
     handle::{ControlReply, PendingResponse, Replica, ReplicaRequest, SealRequest},
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
@@ -406,6 +406,7 @@ impl ReplicaLoop {
     }
 
     fn throttle(&mut self, is_refused: impl Fn(&ReplicaRequest) -> bool) {
+        let mut cache = EntryCache::default();
         loop {
             self.queue.drain(&mut self.backlog);
             if !self.backlog.iter().any(&is_refused) {
@@ -413,7 +414,7 @@ impl ReplicaLoop {
             }
             for request in std::mem::take(&mut self.backlog) {
                 if is_refused(&request) {
-                    self.shed(request);
+                    self.shed(request, &mut cache);
                 } else {
                     self.backlog.push_back(request);
                 }
@@ -422,11 +423,11 @@ impl ReplicaLoop {
     }
 
     /// Refuses a request as throttled. The retry of an applied write gets its response instead, or it would end as unknown.
-    fn shed(&self, request: ReplicaRequest) {
+    fn shed(&self, request: ReplicaRequest, cache: &mut EntryCache) {
         let throttled = || self.context.metrics.throttle();
         let ReplicaRequest::Write(write, reply, _) = request else { return request.refuse(throttled()) };
         let applied = self.state.borrow().applied.map_or(0, |applied| applied.index);
-        let result = self.dedup.find_applied(&write, applied).unwrap_or_else(|| Err(throttled()));
+        let result = self.dedup.find_applied(&write, applied, cache).unwrap_or_else(|| Err(throttled()));
         let _ = reply.send(result); // the caller may have given up
     }
 

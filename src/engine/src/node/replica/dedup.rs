@@ -10,7 +10,7 @@ use watertable_core::{
     model::id::{CallId, GroupId},
     partition::{
         Change, ItemWriteOutput, Write,
-        entry::{Body, Entry},
+        entry::{Body, Entry, decompress},
         rebuild_output,
     },
     stream::CLOCK_OFFSET_MS_MAX,
@@ -39,6 +39,21 @@ pub(crate) type CallsOf = (GroupId, SharedCalls);
 impl InheritedCalls {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Vec<CallsOf>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The entry of one group that was read last, decompressed. The retries of an entry's writes arrive together.
+#[derive(Default)]
+pub(crate) struct EntryCache(Option<(u64, Bytes)>);
+
+impl EntryCache {
+    /// `None`: the entry is trimmed or unreadable.
+    fn read(&mut self, log: &Log, group: GroupId, index: u64) -> Option<Bytes> {
+        if self.0.as_ref().is_none_or(|(cached, _)| *cached != index) {
+            let (_, entry) = log.read(group, index, index + 1, usize::MAX).ok()?.into_iter().next()?;
+            self.0 = Some((index, decompress(entry).ok()?));
+        }
+        self.0.as_ref().map(|(_, entry)| entry.clone())
     }
 }
 
@@ -75,7 +90,8 @@ impl Deduplicator {
         for (group, calls) in [&self.own].into_iter().chain(inherited) {
             let calls = calls.lock();
             if let Some((index, ordinal)) = calls.find(call.id) {
-                return self.output_from_log(*group, index, ordinal, call.id, write).transpose();
+                let entry = EntryCache::default().read(&self.log, *group, index);
+                return Self::output_from_log(entry, ordinal, call.id, write).transpose();
             }
             known_since_ms = known_since_ms.max(calls.knows_since());
         }
@@ -86,24 +102,26 @@ impl Deduplicator {
 
     /// The response to this write if its change is in an entry up to `applied`. Unlike [`Self::find`], this may be called while an
     /// entry is in flight.
-    pub(crate) fn find_applied(&self, write: &Write, applied: u64) -> Option<WriteResult> {
+    pub(crate) fn find_applied(
+        &self,
+        write: &Write,
+        applied: u64,
+        cache: &mut EntryCache,
+    ) -> Option<WriteResult> {
         let (group, calls) = &self.own;
         let id = write.call?.id;
         let (index, ordinal) = calls.lock().find(id).filter(|(index, _)| *index <= applied)?;
-        self.output_from_log(*group, index, ordinal, id, write).transpose()
+        Self::output_from_log(cache.read(&self.log, *group, index), ordinal, id, write).transpose()
     }
 
-    /// Rebuilds the response from change `ordinal` of entry `index`, if that change belongs to this write.
+    /// Rebuilds the response from change `ordinal` of an entry, if that change belongs to this write.
     fn output_from_log(
-        &self,
-        group: GroupId,
-        index: u64,
+        entry: Option<Bytes>,
         ordinal: u32,
         id: CallId,
         write: &Write,
     ) -> Result<Option<ItemWriteOutput>, Error> {
-        let read = self.log.read(group, index, index + 1, usize::MAX);
-        let Some((_, entry)) = read.ok().and_then(|entries| entries.into_iter().next()) else {
+        let Some(entry) = entry else {
             // The entry is trimmed or unreadable: the write was applied, but its response is lost.
             let returns_nothing = write.returns == Default::default() && !write.reports_size;
             return if returns_nothing { Ok(Some(ItemWriteOutput::default())) } else { Err(Error::Unknown) };

@@ -13,7 +13,7 @@ use watertable_core::{
 
 use super::{
     ReplicaLoop,
-    dedup::WriteResult,
+    dedup::{EntryCache, WriteResult},
     handle::{PendingResponse, ReplicaRequest},
 };
 use crate::node::{Error, archive::partitions::lacks_first_base};
@@ -45,7 +45,7 @@ impl ReplicaLoop {
                 Some(request @ ReplicaRequest::Write(.., arrival))
                     if self.entry_times.is_too_late(arrival, start) =>
                 {
-                    self.shed(request);
+                    self.shed(request, &mut EntryCache::default());
                 }
                 Some(ReplicaRequest::Write(write, reply, _)) if !reply.is_closed() => {
                     let call = write.call.map(|call| call.id);
