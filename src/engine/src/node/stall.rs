@@ -20,7 +20,7 @@ const BEHIND_CHECKS: u32 = 120;
 /// And once a flush of the item store has been at the same step for this many.
 const STANDSTILL_CHECKS: u32 = 20;
 
-/// Follows one write after another.
+/// Follows one write after another: always the oldest, since the time in the queue tells of the load, not of the disk.
 #[derive(Default)]
 struct StallDetector {
     /// The number of the write, and for how many checks it has been under way.
@@ -62,7 +62,7 @@ impl StallDetector {
                 if was_quick || self.calm_checks >= CALM_CHECKS {
                     self.slow_checks = 0;
                 }
-                (written < submitted).then_some((submitted, 0))
+                (written < submitted).then_some((written + 1, 0))
             }
         };
         let is_late = self.awaited.is_some_and(|(_, checks)| checks >= LATE_CHECKS);
@@ -149,6 +149,13 @@ mod tests {
     fn a_busy_disk_and_single_slow_writes_are_no_stall() {
         assert!(!verdicts(&[2; 50]).contains('S'));
         assert!(!verdicts(&[7, 1, 7, 1, 7, 1]).contains('S'));
+    }
+
+    #[test]
+    fn writes_that_wait_in_the_queue_are_no_stall() {
+        let mut detector = StallDetector::default();
+        let mut written = (0..50).map(|check| check / 2);
+        assert!(!written.any(|written| detector.check(Progress { submitted: written + 2, written })));
     }
 
     #[test]
