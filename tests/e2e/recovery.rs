@@ -39,6 +39,18 @@ async fn ends(cluster: &Cluster) -> BTreeMap<String, (u64, u64)> {
     replicas.into_iter().map(|it| (it.table_name, (it.group_id, it.last_index))).collect()
 }
 
+async fn catalog_end(cluster: &Cluster) -> u64 {
+    let replicas = cluster.status(0).await.expect("a status").replicas;
+    replicas.iter().find(|it| it.group_id == GroupId::CATALOG.0).expect("the catalog").last_index
+}
+
+/// Kills the node, and takes its catalog back to this index.
+fn cut_catalog(cluster: &mut Cluster, index: u64) {
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.nodes[0].data.join("catalog/sled")).expect("the catalog is removed");
+    cut_logs(&cluster.nodes[0].data, &[(GroupId::CATALOG.0, index)]);
+}
+
 async fn recover(cluster: &mut Cluster) -> Value {
     let mut command = patient();
     command.args(["recover", "--yes", "--output", "json", "--data"]).arg(&cluster.nodes[0].data);
@@ -150,13 +162,10 @@ async fn a_leader_whose_catalog_lacks_a_deletion_takes_no_write_unless_it_is_rec
     let new = NewTable { partitions: 1, ..sample::table("gone", Some(StreamViewType::NewImage)) };
     client.create_table(&new).await.expect("a table is created");
     let arn = cluster.everywhere(&new.name).await.latest_stream_arn.expect("a stream");
-    let replicas = cluster.status(0).await.expect("a status").replicas;
-    let catalog = replicas.iter().find(|it| it.group_id == GroupId::CATALOG.0).expect("the catalog");
+    let end = catalog_end(&cluster).await;
     client.delete_table(&new.name).await.expect("it is deleted");
     History::read_until(&client, &arn, |_| false).await;
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.nodes[0].data.join("catalog/sled")).expect("the catalog is removed");
-    cut_logs(&cluster.nodes[0].data, &[(catalog.group_id, catalog.last_index)]);
+    cut_catalog(&mut cluster, end);
 
     cluster.start_all().await;
     cluster.everywhere(&new.name).await;
@@ -167,4 +176,29 @@ async fn a_leader_whose_catalog_lacks_a_deletion_takes_no_write_unless_it_is_rec
     cluster.kill(0);
     recover(&mut cluster).await;
     assert_eq!(cluster.nodes[0].dynamodb("PutItem", &put).0, 200);
+}
+
+#[tokio::test]
+async fn a_stream_whose_start_the_catalog_has_lost_can_be_turned_on_again() {
+    let mut cluster = Cluster::start(1).await;
+    let new = NewTable { partitions: 1, ..sample::table("items", None) };
+    cluster.client().create_table(&new).await.expect("a table is created");
+    cluster.everywhere(&new.name).await;
+    let turn_on = async |cluster: &Cluster| {
+        cluster
+            .client()
+            .update_stream(&new.name, Some(StreamViewType::NewImage))
+            .await
+            .expect("it is turned on");
+        cluster.everywhere(&new.name).await;
+    };
+    let end = catalog_end(&cluster).await;
+    turn_on(&cluster).await;
+    cut_catalog(&mut cluster, end);
+    recover(&mut cluster).await;
+
+    turn_on(&cluster).await;
+    let client = cluster.client();
+    client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
+    assert_eq!(History::read(&client, &new.name).await.records.len(), 1);
 }

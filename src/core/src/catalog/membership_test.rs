@@ -1,7 +1,7 @@
 //! Tests of nodes that leave the cluster.
 
 use super::*;
-use crate::catalog::{Command, LeaderReport, Options, TableStatus};
+use crate::catalog::{Command, LeaderReport, Lineage, Options, ReportedSeal, TableStatus};
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, StreamViewType, TableName};
 
 /// A cluster with one table, whose stream is on. Its partitions have replicas on the first three nodes, and the first
@@ -218,6 +218,26 @@ fn a_stream_ends_if_a_survivor_has_closed_its_shard() {
     assert!(has_ended(format::RECOVERED_REPORTS, Some(8)));
     assert!(!has_ended(format::RECOVERED_REPORTS, None));
     assert!(!has_ended(format::UNDO, Some(8)), "older entries replay as they were applied");
+}
+
+#[test]
+fn it_also_ends_if_that_shard_is_trimmed_or_its_partition_was_split_later() {
+    let has_ended = |is_trimmed: bool, seal| {
+        let (mut catalog, group) = recovered(format::RECOVERED_REPORTS, 20, None);
+        let stream_ms = table_now(&catalog).streams[0].stream_ms;
+        catalog.apply(Command::Report(vec![LeaderReport {
+            group,
+            node: NodeId(2),
+            term: 20,
+            shards: if is_trimmed { Vec::new() } else { vec![(stream_ms, 3, Some(8))] },
+            newest_stream_ms: stream_ms,
+            trimmed: is_trimmed.then_some(8),
+            lineage: Lineage { seal, ..Lineage::default() },
+        }]));
+        table_now(&catalog).streams[0].ended_ms.is_some()
+    };
+    assert!(has_ended(true, None));
+    assert!(has_ended(false, Some(ReportedSeal { cuts: vec![7], sealed_ms: 9, shard: None })));
 }
 
 fn table_now(catalog: &Catalog) -> crate::catalog::Table {

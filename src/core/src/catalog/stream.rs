@@ -279,6 +279,8 @@ impl Catalog {
         }
         partition.leader = Some((report.node, report.term));
         let Some(table) = self.tables.get_mut(&partition.table) else { return };
+        let continued_ms =
+            report.lineage.seal.as_ref().and_then(|seal| seal.shard).map(|(stream_ms, _)| stream_ms);
         let is_reported = |stream: &&mut Stream| {
             stream.stream_ms <= report.newest_stream_ms && !stream.skipped.contains(&report.group)
         };
@@ -292,13 +294,6 @@ impl Catalog {
                     (shard.opened, shard.closed, shard.trimmed) = (*opened, *closed, false);
                     shard.rollovers =
                         report.lineage.rollovers.get(&stream.stream_ms).cloned().unwrap_or_default();
-                    // A recovered catalog may have lost the stream's end. Writes have no records, so it must not seem to be on.
-                    if closed.is_some()
-                        && report.lineage.seal.is_none()
-                        && self.format >= format::RECOVERED_REPORTS
-                    {
-                        stream.ended_ms.get_or_insert(self.last_ms);
-                    }
                 }
                 // The shard's records are all trimmed, perhaps before it was ever reported.
                 None => {
@@ -307,6 +302,13 @@ impl Catalog {
                         shard.changes_end = report.lineage.changes_end.or(shard.changes_end);
                     }
                 }
+            }
+            // A recovered catalog may have lost the stream's end. Writes have no records, so it must not seem to be on.
+            if shard.closed.is_some()
+                && continued_ms != Some(stream.stream_ms)
+                && self.format >= format::RECOVERED_REPORTS
+            {
+                stream.ended_ms.get_or_insert(self.last_ms);
             }
             let indexes = shard.rollovers.iter().map(|rollover| rollover.index);
             shard.listed_from = indexes.filter(|index| *index <= end).max().unwrap_or(0);

@@ -19,6 +19,13 @@ pub(crate) fn has_logged_indexes(table: &Table, published: &PartitionState) -> b
     table.index_revision <= published.indexing.indexes.revision
 }
 
+/// Whether the catalog has gone on without a stream, as after a recovery. One that is only behind knows of nothing later.
+fn is_stream_lost(table: &Table, stream_ms: u64) -> bool {
+    let has_later =
+        table.deleted_ms.is_some() || table.streams.last().is_some_and(|it| it.stream_ms > stream_ms);
+    has_later && table.streams.iter().all(|stream| stream.stream_ms != stream_ms)
+}
+
 /// The leader's state for one term. It does no IO: the replica's loop passes in what it observes.
 ///
 /// A term that has ended is never served again: it is unknown whether what was evaluated in it is in the log.
@@ -107,14 +114,18 @@ impl Term {
         published: &PartitionState,
     ) -> Option<Control> {
         let indexes = (!has_logged_indexes(table, published)).then(|| table.known_indexes(range.first));
+        let close = |stream_ms| {
+            (published.locks == 0 || !table.is_draining()).then_some(Control::CloseShard { stream_ms })
+        };
         let streams = || {
+            if let Some(shard) = published.open_shard().filter(|shard| is_stream_lost(table, shard.stream_ms))
+            {
+                return close(shard.stream_ms);
+            }
             table.streams.iter().find_map(|stream| {
                 let stream_ms = stream.stream_ms;
                 match published.shard(stream_ms) {
-                    Some(shard) if shard.closed.is_none() && stream.ended_ms.is_some() => {
-                        (published.locks == 0 || !table.is_draining())
-                            .then_some(Control::CloseShard { stream_ms })
-                    }
+                    Some(shard) if shard.closed.is_none() && stream.ended_ms.is_some() => close(stream_ms),
                     None if !stream.shards.contains_key(&group) && stream_ms > published.newest_stream_ms => {
                         Some(Control::OpenShard { stream_ms, view_type: stream.view_type })
                     }
@@ -277,6 +288,9 @@ mod tests {
         assert_eq!(due(&[(10, Some(20)), (30, None)], &published(5, 9, vec![shard(10)])), closes);
         let trimmed = PartitionState { newest_stream_ms: 10, ..published(5, 9, vec![]) };
         assert_eq!(due(&[(10, Some(20))], &trimmed), None, "it had its shard here, which is trimmed");
+        let unlisted = PartitionState { newest_stream_ms: 10, ..published(5, 9, vec![shard(10)]) };
+        assert_eq!(due(&[], &unlisted), None, "the catalog may be behind");
+        assert_eq!(due(&[(30, None)], &unlisted), closes, "the catalog has lost it");
     }
 
     #[test]
