@@ -202,3 +202,21 @@ async fn a_stream_whose_start_the_catalog_has_lost_can_be_turned_on_again() {
     client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
     assert_eq!(History::read(&client, &new.name).await.records.len(), 1);
 }
+
+#[tokio::test]
+async fn a_partition_that_has_lost_the_start_of_its_shard_opens_it_again() {
+    let mut cluster = Cluster::start(1).await;
+    let new = NewTable { partitions: 1, ..sample::table("items", None) };
+    cluster.client().create_table(&new).await.expect("a table is created");
+    cluster.everywhere(&new.name).await;
+    let end = ends(&cluster).await["items"];
+    cluster.client().update_stream(&new.name, Some(StreamViewType::NewImage)).await.expect("it is turned on");
+    cluster.everywhere(&new.name).await;
+    cluster.kill(0);
+    cut_logs(&cluster.nodes[0].data, &[end]);
+    recover(&mut cluster).await;
+
+    let client = cluster.client();
+    client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
+    assert_eq!(History::read(&client, &new.name).await.records.len(), 1);
+}

@@ -124,9 +124,11 @@ impl Term {
             }
             table.streams.iter().find_map(|stream| {
                 let stream_ms = stream.stream_ms;
+                // After a recovery, the catalog may list an open shard that this log lacks.
+                let may_open = || stream.shards.get(&group).is_none_or(|shard| shard.closed.is_none());
                 match published.shard(stream_ms) {
                     Some(shard) if shard.closed.is_none() && stream.ended_ms.is_some() => close(stream_ms),
-                    None if !stream.shards.contains_key(&group) && stream_ms > published.newest_stream_ms => {
+                    None if stream_ms > published.newest_stream_ms && may_open() => {
                         Some(Control::OpenShard { stream_ms, view_type: stream.view_type })
                     }
                     Some(_) | None => None,
