@@ -200,7 +200,7 @@ async fn a_stream_whose_start_the_catalog_has_lost_can_be_turned_on_again() {
     turn_on(&cluster).await;
     let client = cluster.client();
     client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
-    assert_eq!(History::read(&client, &new.name).await.records.len(), 1);
+    assert_eq!(History::read(&client, &new.name).await.records[0].1.keys, key("after"));
 }
 
 #[tokio::test]
@@ -218,5 +218,5 @@ async fn a_partition_that_has_lost_the_start_of_its_shard_opens_it_again() {
 
     let client = cluster.client();
     client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
-    assert_eq!(History::read(&client, &new.name).await.records.len(), 1);
+    assert_eq!(History::read(&client, &new.name).await.records[0].1.keys, key("after"));
 }
