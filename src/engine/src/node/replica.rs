@@ -46,7 +46,7 @@ use self::{
     handle::{ControlReply, PendingResponse, Replica, ReplicaRequest, SealRequest},
     queue::{BatchGuard, Queue, WriteBatcher, has_capacity},
     reporter::{Reporter, leader_report},
-    term::{Term, has_logged_indexes},
+    term::{Term, has_logged_indexes, shard_change},
     throttle::{EntryTimes, Limits, SLOW_ENTRY},
 };
 use super::{Error, Metrics, shards::follow::IndexFeeds};
@@ -542,13 +542,17 @@ impl ReplicaLoop {
 
     fn next_schema_change(&mut self) -> Option<Control> {
         let catalog = self.context.catalog.borrow();
-        // After a recovery, the catalog may know of a split that this log lacks. The children then catch up.
-        catalog.partitions.get(&self.group.id()).filter(|partition| !partition.is_split())?;
+        let group = self.group.id();
         let table = catalog.tables.get(&self.table)?;
         let state = self.state.borrow();
-        match table.deleted_ms.and_then(|_| deletion::due_entry(&catalog, self.group.id(), &state)) {
+        // After a recovery, the catalog may know of a split that this log lacks. All but its shards is left to the children.
+        if catalog.partitions.get(&group)?.is_split() {
+            let entry = shard_change(table, &state, |stream| stream.shards.contains_key(&group))?;
+            return self.term.begin_schema_change(entry);
+        }
+        match table.deleted_ms.and_then(|_| deletion::due_entry(&catalog, group, &state)) {
             Some(entry) => self.term.begin_schema_change(entry),
-            None => self.term.next_schema_change(table, self.group.id(), self.range, &state),
+            None => self.term.next_schema_change(table, self.range, &state),
         }
     }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use watertable_core::{
-    catalog::Table,
-    model::{HashRange, StreamViewType, id::GroupId},
+    catalog::{Stream, Table},
+    model::{HashRange, StreamViewType},
     partition::Control,
 };
 use watertable_raft::{PartitionState, ProposeError};
@@ -19,11 +19,27 @@ pub(crate) fn has_logged_indexes(table: &Table, published: &PartitionState) -> b
     table.index_revision <= published.indexing.indexes.revision
 }
 
-/// Whether the catalog has gone on without a stream, as after a recovery. One that is only behind knows of nothing later.
+/// Whether a stream that the catalog lacks was lost in a recovery. A catalog that is only behind knows of nothing later.
 fn is_stream_lost(table: &Table, stream_ms: u64) -> bool {
-    let has_later =
-        table.deleted_ms.is_some() || table.streams.last().is_some_and(|it| it.stream_ms > stream_ms);
-    has_later && table.streams.iter().all(|stream| stream.stream_ms != stream_ms)
+    table.deleted_ms.is_some() || table.streams.last().is_some_and(|it| it.stream_ms > stream_ms)
+}
+
+/// The next entry that opens or closes a shard. Each stream that `has_shard` selects gets one, even if it has ended: the catalog
+/// may list a shard that this log has lost in a recovery, and readers must find its end.
+pub(super) fn shard_change(
+    table: &Table,
+    published: &PartitionState,
+    has_shard: impl Fn(&Stream) -> bool,
+) -> Option<Control> {
+    if let Some(open) = published.open_shard() {
+        let stream = table.streams.iter().find(|stream| stream.stream_ms == open.stream_ms);
+        let has_ended =
+            stream.map_or_else(|| is_stream_lost(table, open.stream_ms), |it| it.ended_ms.is_some());
+        let may_close = published.locks == 0 || !table.is_draining();
+        return (has_ended && may_close).then_some(Control::CloseShard { stream_ms: open.stream_ms });
+    }
+    let next = table.streams.iter().find(|it| it.stream_ms > published.newest_stream_ms && has_shard(it))?;
+    Some(Control::OpenShard { stream_ms: next.stream_ms, view_type: next.view_type })
 }
 
 /// The leader's state for one term. It does no IO: the replica's loop passes in what it observes.
@@ -109,32 +125,11 @@ impl Term {
     pub(crate) fn next_schema_change(
         &mut self,
         table: &Table,
-        group: GroupId,
         range: HashRange,
         published: &PartitionState,
     ) -> Option<Control> {
         let indexes = (!has_logged_indexes(table, published)).then(|| table.known_indexes(range.first));
-        let close = |stream_ms| {
-            (published.locks == 0 || !table.is_draining()).then_some(Control::CloseShard { stream_ms })
-        };
-        let streams = || {
-            if let Some(shard) = published.open_shard().filter(|shard| is_stream_lost(table, shard.stream_ms))
-            {
-                return close(shard.stream_ms);
-            }
-            table.streams.iter().find_map(|stream| {
-                let stream_ms = stream.stream_ms;
-                // After a recovery, the catalog may list an open shard that this log lacks.
-                let may_open = || stream.shards.get(&group).is_none_or(|shard| shard.closed.is_none());
-                match published.shard(stream_ms) {
-                    Some(shard) if shard.closed.is_none() && stream.ended_ms.is_some() => close(stream_ms),
-                    None if stream_ms > published.newest_stream_ms && may_open() => {
-                        Some(Control::OpenShard { stream_ms, view_type: stream.view_type })
-                    }
-                    Some(_) | None => None,
-                }
-            })
-        };
+        let streams = || shard_change(table, published, |_| true);
         self.begin_schema_change(indexes.map(Control::Indexes).or_else(streams)?)
     }
 
@@ -167,10 +162,10 @@ mod tests {
 
     use super::*;
     use watertable_core::{
-        catalog::{Options, Stream},
+        catalog::Options,
         model::{
             AttributeName, KeyAttribute, KeySchema, KeyType, TableName,
-            id::{HistoryId, Position, TableId},
+            id::{GroupId, HistoryId, Position, TableId},
         },
         partition::ShardState,
     };
@@ -272,7 +267,7 @@ mod tests {
             let mut table = Table { deleted_ms: Some(20), ..table(&[(10, Some(20))]) };
             table.archiving.history = history;
             let state = PartitionState { locks, ..published(5, 9, vec![shard(10)]) };
-            serving().next_schema_change(&table, GROUP, HashRange::FULL, &state).is_some()
+            serving().next_schema_change(&table, HashRange::FULL, &state).is_some()
         };
         let history = Some(HistoryId(1));
         assert_eq!([closes(history, 1), closes(history, 0), closes(None, 1)], [false, true, true]);
@@ -282,7 +277,7 @@ mod tests {
     fn shards_follow_the_streams_of_the_table() {
         let open = |stream_ms| Control::OpenShard { stream_ms, view_type: StreamViewType::NewImage };
         let due = |streams: &[_], state: &PartitionState| {
-            serving().next_schema_change(&table(streams), GROUP, HashRange::FULL, state)
+            serving().next_schema_change(&table(streams), HashRange::FULL, state)
         };
         assert_eq!(due(&[(10, None)], &published(5, 9, vec![])), Some(open(10)));
         assert_eq!(due(&[(10, None)], &published(5, 9, vec![shard(10)])), None);
@@ -299,12 +294,12 @@ mod tests {
     fn a_refused_schema_change_is_retried_after_a_delay() {
         let (state, table) = (published(5, 9, vec![]), table(&[(10, None)]));
         let (mut term, now) = (serving(), Instant::now());
-        assert!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state).is_some());
-        assert_eq!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state), None, "it is in flight");
+        assert!(term.next_schema_change(&table, HashRange::FULL, &state).is_some());
+        assert_eq!(term.next_schema_change(&table, HashRange::FULL, &state), None, "it is in flight");
         term.on_refused(true, &state, now);
-        assert_eq!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state), None, "it waits");
+        assert_eq!(term.next_schema_change(&table, HashRange::FULL, &state), None, "it waits");
         assert_eq!(term.retry_at(), Some(now + RETRY_DELAY));
         term.on_retry_due();
-        assert!(term.next_schema_change(&table, GROUP, HashRange::FULL, &state).is_some());
+        assert!(term.next_schema_change(&table, HashRange::FULL, &state).is_some());
     }
 }
