@@ -1,4 +1,4 @@
-//! `recover` on a node whose partitions end at different moments, as they do while it catches up.
+//! `recover` from a node that is behind, or whose groups end at different moments.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +11,9 @@ use watertable::log::{Log, Options, StdFiles};
 use watertable::model::TableName;
 use watertable::model::id::{GroupId, Position};
 
+use crate::moves;
 use crate::support::cluster::{Cluster, until};
-use crate::support::history::{History, key_in_each};
+use crate::support::history::{History, key_in_each, scan};
 use crate::support::program::{patient, run};
 use crate::support::sample::{self, key};
 
@@ -204,14 +205,17 @@ async fn a_stream_whose_start_the_catalog_has_lost_can_be_turned_on_again() {
 }
 
 #[tokio::test]
-async fn a_partition_that_has_lost_the_start_of_its_shard_opens_it_again() {
+async fn a_partition_that_has_lost_its_shards_opens_them_again() {
     let mut cluster = Cluster::start(1).await;
     let new = NewTable { partitions: 1, ..sample::table("items", None) };
     cluster.client().create_table(&new).await.expect("a table is created");
     cluster.everywhere(&new.name).await;
     let end = ends(&cluster).await["items"];
-    cluster.client().update_stream(&new.name, Some(StreamViewType::NewImage)).await.expect("it is turned on");
-    cluster.everywhere(&new.name).await;
+    let mut arns = Vec::new();
+    for view in [Some(StreamViewType::KeysOnly), None, Some(StreamViewType::NewImage)] {
+        cluster.client().update_stream(&new.name, view).await.expect("it is changed");
+        arns.extend(cluster.everywhere(&new.name).await.latest_stream_arn);
+    }
     cluster.kill(0);
     cut_logs(&cluster.nodes[0].data, &[end]);
     recover(&mut cluster).await;
@@ -219,4 +223,56 @@ async fn a_partition_that_has_lost_the_start_of_its_shard_opens_it_again() {
     let client = cluster.client();
     client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
     assert_eq!(History::read(&client, &new.name).await.records[0].1.keys, key("after"));
+    assert!(History::read_until(&client, &arns[0], |_| false).await.records.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_survivor_that_has_crashed_and_missed_a_split_gives_its_items_to_the_children() {
+    let mut cluster = Cluster::start(5).await;
+    let command =
+        |cluster: &Cluster, at, line: &str| moves::run(cluster, at, &Vec::from_iter(line.split(' ')));
+    let new = NewTable { partitions: 1, ..sample::table("items", None) };
+    cluster.client().create_table(&new).await.expect("a table is created");
+    let parent = cluster.everywhere(&new.name).await.partitions[0].group.0;
+    assert_eq!(command(&cluster, 0, "cluster status --wait=1m --nodes 5").0, 0);
+    assert_eq!(command(&cluster, 0, "cluster plan --wait=1m").0, 0);
+    assert_eq!(command(&cluster, 0, "cluster plan --pause").0, 0);
+    cluster.client().put_item(&new.name, &key("before"), WriteOptions::default()).await.expect("it is put");
+    let survivor = cluster.leader_of(&cluster.client(), &new.name, 0).await;
+    let mut lost = Vec::new();
+    for at in (0..5).filter(|at| *at != survivor) {
+        let status = until("a status", async || cluster.status(at).await).await;
+        lost.extend(status.replicas.iter().any(|it| it.group_id == parent).then_some(at));
+    }
+    cluster.kill(survivor);
+    let writer = cluster.client_of(lost[0]);
+    until("a failover", async || writer.get_item(&new.name, &key("before"), true).await.ok()).await;
+    for line in ["stream enable items", "table split items"] {
+        let (code, output) = command(&cluster, lost[0], line);
+        assert_eq!(code, 0, "{output}");
+    }
+    let children = writer.describe_table(&new.name).await.expect("a table").partitions;
+    lost.iter().for_each(|at| cluster.kill(*at));
+    cluster.start_node(survivor);
+
+    let recover = async |group: u64, expected: &str| {
+        until(expected, async || {
+            let (_, output) = command(&cluster, survivor, &format!("recover --partition {group} --yes"));
+            assert!(!output.contains("EMPTY"), "{output}");
+            output.contains(expected).then_some(())
+        })
+        .await;
+    };
+    recover(children[0].group.0, "recover that first").await;
+    recover(parent, "continues with the replica").await;
+    lost.iter().for_each(|at| cluster.start_node(*at));
+    for line in ["cluster plan --resume", "cluster status --wait=2m", "cluster plan --wait=2m"] {
+        let (code, output) = command(&cluster, survivor, line);
+        assert_eq!(code, 0, "{output}");
+    }
+    let client = cluster.client_of(survivor);
+    let records = History::read(&client, &new.name).await.records;
+    let items = scan(&client, &new.name, &new.key).await;
+    assert_eq!(items.len(), 1 + records.len(), "{items:?}");
 }

@@ -123,7 +123,7 @@ impl cluster_server::Cluster for Services {
     ) -> Reply<v1::RecoverPartitionResponse> {
         let v1::RecoverPartitionRequest { group_id, confirmed } = *request.get_ref();
         let recovered = cluster::recover_partition(&caller_of(&request)?, group_id.into(), confirmed).await;
-        reply(recovered.map(|(PartitionRecovery { partition, survivor }, table)| {
+        reply(recovered.map(|(PartitionRecovery { partition, survivor, .. }, table)| {
             let (survivor, last_index) = survivor.unzip();
             v1::RecoverPartitionResponse {
                 table_name: table.map(|name| name.to_string()).unwrap_or_default(),

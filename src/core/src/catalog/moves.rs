@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Partition, Refusal};
+use super::{Catalog, Outcome, Partition, Refusal, Split};
 use crate::model::{
     format,
     id::{GroupId, NodeId, Position},
@@ -270,6 +270,11 @@ impl Catalog {
                 });
                 (partition.replicas, partition.initial_members) = (vec![survivor], 0);
                 partition.leader = Some((survivor, 0)); // the lost nodes may have known higher terms
+                if let Some(Split::Done { is_complete, .. }) = &mut partition.split
+                    && self.format >= format::RECOVERED_SPLITS
+                {
+                    *is_complete = false; // the survivor may lack the seal
+                }
             }
             _ if lost.is_split() => self.forget_parent(lost.table, lost.group),
             _ => {

@@ -26,6 +26,8 @@ pub const COMPRESSION: u8 = 16;
 pub const BASE_SPACING: u8 = 16;
 /// The first format in which a recovered catalog takes terms and the ends of streams from the partitions.
 pub const RECOVERED_REPORTS: u8 = 16;
+/// The first format in which the recovery of one partition repeats its split.
+pub const RECOVERED_SPLITS: u8 = 16;
 /// The first format in which partitions log the deletion of their table.
 pub const LOGGED_DELETIONS: u8 = 16;
 /// The first format with searches of streams, and conditions on whole items.

@@ -1,7 +1,10 @@
 //! The cluster as one node sees it, and the state of this node's groups: the source of the cluster's health, its status
 //! and the simulator's invariants.
 
-use std::{collections::BTreeMap, sync::PoisonError};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::PoisonError,
+};
 
 use bytes::Bytes;
 use watertable_core::{
@@ -140,6 +143,7 @@ impl Node {
             floor_index: member.floor.map_or(0, |floor| floor.index),
             trim_index: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
             leader: member.status.leader,
+            is_owner: member.published.as_ref().is_some_and(|published| !published.is_hollow),
         };
         self.inspect_as(view)
     }
@@ -319,10 +323,19 @@ impl NodeRequest for GetCondition {
 impl NodeRequest for GetInventory {
     fn handle(self, node: &Node) -> Inventory {
         let (version, stats) = (env!("CARGO_PKG_VERSION").to_owned(), node.shared.log.stats());
+        // In this order: the logs of children begin before their parent gives up its items.
+        let replicas = node.replica_views();
+        let started: BTreeSet<GroupId> = replicas.iter().map(|replica| replica.group).collect();
+        let is_unstarted = |group: &GroupId| {
+            !started.contains(group)
+                && !node.shared.lost.contains(*group)
+                && node.log().state(*group).is_some_and(|log| log.last.or(log.floor).is_some())
+        };
         Inventory {
             version,
             log_bytes: (stats.plain.bytes, stats.stream.bytes),
-            replicas: node.replica_views(),
+            replicas,
+            unstarted: node.log().groups().into_iter().filter(is_unstarted).collect(),
         }
     }
 }

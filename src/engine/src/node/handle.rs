@@ -116,6 +116,9 @@ pub struct Inventory {
     pub log_bytes: (u64, u64),
     /// Its replicas, the catalog's first.
     pub replicas: Vec<ReplicaView>,
+    /// The other groups of which it has a log, except those that have lost their items. Since version 0.4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unstarted: Vec<GroupId>,
 }
 
 /// A replica on a node, as the status shows it.
@@ -139,6 +142,9 @@ pub struct ReplicaView {
     pub trim_index: u64,
     /// The leader it knows.
     pub leader: Option<NodeId>,
+    /// Whether the items in its range are its own, not its children's. Since version 0.4.
+    #[serde(default)]
+    pub is_owner: bool,
 }
 
 /// A node, as the status shows it.

@@ -92,7 +92,7 @@ async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> R
         Some(node) => {
             format!("with the replica on node {node}, whose log ends at entry {}", recovery.last_index)
         }
-        None => "EMPTY, because no live node has a replica".to_owned(),
+        None => "EMPTY, because no live node has a replica that can continue".to_owned(),
     };
     let line = format!(
         "Partition {group} of table {} {verb} {how}. What only the replicas on nodes {} have is lost, even if they come back.",

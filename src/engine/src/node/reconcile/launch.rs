@@ -12,7 +12,7 @@ use std::{
 use tokio::time::Instant;
 use watertable_core::{
     catalog::{Catalog, Partition},
-    model::id::GroupId,
+    model::id::{GroupId, NodeId},
 };
 use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing};
 
@@ -42,17 +42,19 @@ pub(super) async fn start_replica(
         tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
         return Ok(false);
     }
-    let is_first_leader = partition.leader == Some((node.id(), 0))
-        || (partition.initial_members > 0 && partition.replicas.first() == Some(&node.id()));
-    let is_preferred_leader = is_first_leader && !log_store.has_voted() && !log_store.is_empty();
+    let is_preferred_leader =
+        is_first_leader(partition, node.id()) && !log_store.has_voted() && !log_store.is_empty();
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
     machine.set_observer(shared.environment.observer.clone());
+    // A survivor may be behind the fence, and has nobody to catch up with.
+    let is_survivor = partition.placement.is_recovering && partition.replicas == [node.id()];
+    let fence = partition.placement.fence.filter(|_| !is_survivor);
     let view = PartitionView {
         format: partition.format,
         table,
         range,
-        fence: partition.placement.fence,
+        fence,
         state: machine.published(),
         calls: machine.calls(),
         readers: machine.readers(),
@@ -68,7 +70,7 @@ pub(super) async fn start_replica(
         timing,
         election_delay: if is_preferred_leader { Duration::ZERO } else { ELECTION_DELAY },
         monotonic: shared.environment.monotonic.clone(),
-        fence: partition.placement.fence,
+        fence,
         throttle: shared.throttle.clone(),
     };
     let member = Group::start(config).await?;
@@ -99,6 +101,11 @@ pub(super) async fn start_replica(
     shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
     shared.tasks.spawn("replica", replica_loop.run());
     Ok(true)
+}
+
+fn is_first_leader(partition: &Partition, node: NodeId) -> bool {
+    partition.leader == Some((node, 0))
+        || (partition.initial_members > 0 && partition.replicas.first() == Some(&node))
 }
 
 /// Stores what a replica without a log needs first: an initial member its first entry, and a new replica of a split partition

@@ -17,7 +17,7 @@ impl LostReplicas {
         self.lock().keys().copied().collect()
     }
 
-    pub(super) fn contains(&self, group: GroupId) -> bool {
+    pub(in crate::node) fn contains(&self, group: GroupId) -> bool {
         self.lock().contains_key(&group)
     }
 

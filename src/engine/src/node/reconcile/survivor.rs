@@ -4,6 +4,8 @@
 //! `recovery` does for a whole node, and the planner then gives the partition new replicas. The lost replicas are a majority
 //! of the old members, and could elect a leader if they came back. So no node listens to an obsolete replica.
 
+mod plan;
+
 use std::{io, sync::PoisonError};
 
 use watertable_core::{
@@ -15,6 +17,7 @@ use watertable_core::{
 };
 use watertable_raft::{LogStore, PartitionMachine};
 
+pub use self::plan::PartitionRecovery;
 use crate::node::{Error, Node};
 
 /// Makes this node's replica the only voter, and leaves it stopped. Returns `false` if that must be tried again.
@@ -47,14 +50,6 @@ pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Re
     Ok(true)
 }
 
-/// What the recovery of a partition keeps.
-pub struct PartitionRecovery {
-    /// The partition, as it was.
-    pub partition: Partition,
-    /// The live node with the longest log, and the index of its last entry; `None`: no live node has the partition.
-    pub survivor: Option<(NodeId, u64)>,
-}
-
 impl Node {
     /// Whether a node is to delete its replica of a group.
     pub(in crate::node) fn is_obsolete(&self, group: GroupId, node: NodeId) -> bool {
@@ -74,7 +69,7 @@ impl Node {
         let partition = self.catalog().partitions.get(&group).cloned().ok_or_else(missing)?;
         let inventories = self.inventories(true).await;
         if let Some(silent) =
-            partition.holders().iter().find(|it| self.is_alive(**it) && !inventories.contains_key(it))
+            self.catalog().nodes.keys().find(|it| self.is_alive(**it) && !inventories.contains_key(it))
         {
             return Err(Error::unavailable(format!("node {silent} is alive, but did not say what it has")));
         }
@@ -83,12 +78,7 @@ impl Node {
         if has_majority(partition.holders()) && has_majority(&partition.replicas) {
             return Err(self.refuse_recovery(group).await);
         }
-        let held = inventories.iter().filter(|(node, _)| partition.holders().contains(node));
-        let logs = held.filter_map(|(node, inventory)| {
-            let replica = inventory.replicas.iter().find(|it| it.group == group && it.applied_index > 0)?;
-            Some((*node, replica.last_index))
-        });
-        Ok(PartitionRecovery { survivor: logs.max_by_key(|(_, last)| *last), partition })
+        PartitionRecovery::plan(&self.catalog(), &inventories, partition)
     }
 
     /// Why a partition is not recovered while most of its nodes are alive.
@@ -107,10 +97,16 @@ impl Node {
 
     /// Begins the recovery.
     pub(crate) async fn recover_partition(&self, recovery: &PartitionRecovery) -> Result<(), Error> {
-        let (group, epoch) = (recovery.partition.group, recovery.partition.placement.epoch);
         let survivor = recovery.survivor.map(|(node, _)| node);
-        self.command(Command::Moves(MoveCommand::Recover { group, epoch, survivor, now_ms: self.now_ms() }))
-            .await
-            .map(drop)
+        for partition in recovery.unborn.iter().chain([&recovery.partition]) {
+            let recover = MoveCommand::Recover {
+                group: partition.group,
+                epoch: partition.placement.epoch,
+                survivor,
+                now_ms: self.now_ms(),
+            };
+            self.command(Command::Moves(recover)).await?;
+        }
+        Ok(())
     }
 }

@@ -174,7 +174,12 @@ fn catalog_requests_keep_their_encoding() {
 fn node_requests_keep_their_encoding() {
     check(GetVitals, In::Vitals, Out::Vitals(Vitals::default()));
     check(GetCondition, In::Condition, Out::Condition(NodeReport::default()));
-    let inventory = Inventory { version: "0.2.0".to_owned(), log_bytes: (1, 2), replicas: Vec::new() };
+    let inventory = Inventory {
+        version: "0.2.0".to_owned(),
+        log_bytes: (1, 2),
+        replicas: Vec::new(),
+        unstarted: Vec::new(),
+    };
     check(GetInventory, In::Inventory, Out::Inventory(inventory));
     check(GetLoad { since_ms: 1 }, In::Load(1), Out::Load(Vec::new()));
     check(GetFunctionCalls(TriggerId(1)), In::FunctionCalls(TriggerId(1)), Out::FunctionCalls(Vec::new()));
