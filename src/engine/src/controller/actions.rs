@@ -15,6 +15,8 @@ use super::{
 const SLEEP_DELAY: Duration = Duration::from_millis(400);
 /// How long a node leads before it transfers leadership to the preferred leader.
 const REBALANCE_DELAY: Duration = Duration::from_secs(5);
+/// That delay doubles with each transfer that fails, up to so many times. Each one pauses the group's writes.
+const REBALANCE_DOUBLINGS_MAX: u32 = 5;
 /// How long a node with a full disk leads before it transfers leadership, if most members have free space. Without a
 /// majority that accepts entries nothing can be written, not even the entry that allows the logs to be trimmed.
 const DISK_FULL_DELAY: Duration = Duration::from_secs(1);
@@ -86,6 +88,8 @@ pub(super) struct GroupTracker {
     led_term: Option<u64>,
     /// When this member was first seen leading in its term.
     elected_at: Instant,
+    /// The transfers to the preferred leader since that was last seen leading.
+    failed_rebalances: u32,
 }
 
 impl GroupTracker {
@@ -98,6 +102,7 @@ impl GroupTracker {
             leader_since: now,
             led_term: None,
             elected_at: now,
+            failed_rebalances: 0,
         }
     }
 
@@ -111,19 +116,25 @@ impl GroupTracker {
         self.busy_checks > 2
     }
 
-    pub(crate) fn next_action(&mut self, view: &GroupView<'_>, now: Instant) -> Option<Action> {
-        let GroupView { me, status, .. } = *view;
-        let is_leader = status.role == Role::Leader;
+    fn observe(&mut self, GroupView { status, replicas, .. }: &GroupView<'_>, now: Instant) {
         let has_grown = self.last_index != status.last_index;
         self.busy_checks = if has_grown { self.busy_checks.saturating_add(1) } else { 0 };
         if has_grown {
             (self.last_index, self.idle_since) = (status.last_index, None);
         }
-        let led_term = is_leader.then_some(status.term);
+        let led_term = (status.role == Role::Leader).then_some(status.term);
         if self.led_term != led_term {
             (self.led_term, self.leader_since, self.elected_at) = (led_term, now, now);
         }
-        let replicas = view.replicas.filter(|_| is_leader)?;
+        if status.leader == replicas.and_then(|replicas| replicas.first().copied()) {
+            self.failed_rebalances = 0;
+        }
+    }
+
+    pub(crate) fn next_action(&mut self, view: &GroupView<'_>, now: Instant) -> Option<Action> {
+        self.observe(view, now);
+        let GroupView { me, status, .. } = *view;
+        let replicas = view.replicas.filter(|_| status.role == Role::Leader)?;
         let wanted: BTreeSet<NodeId> = replicas.iter().copied().collect();
         let (idle_for, leader_for) = (now - *self.idle_since.get_or_insert(now), now - self.leader_since);
         let has_space = |other: NodeId| (view.is_alive)(other) && !(view.is_full)(other);
@@ -161,7 +172,7 @@ impl GroupTracker {
         let is_out_of_space = view.is_out_of_space();
         if let Some(to) = replicas.first().copied().filter(|preferred| *preferred != me)
             && view.may_rebalance
-            && leader_for > REBALANCE_DELAY
+            && leader_for > REBALANCE_DELAY * (1 << self.failed_rebalances)
             && !is_out_of_space
             && has_space(to)
             && view.impairments.can_lead(to, status)
@@ -169,6 +180,7 @@ impl GroupTracker {
             && !status.backlogged.contains(&to)
         {
             self.leader_since = now;
+            self.failed_rebalances = REBALANCE_DOUBLINGS_MAX.min(self.failed_rebalances + 1);
             return Some(Action::TransferLeader { to, reason: TransferReason::Rebalance });
         }
         let is_applied = status.applied.map(|applied| applied.index) == status.last_index;
@@ -297,6 +309,21 @@ mod tests {
         assert_eq!(full, Some((Action::Sleep, 5)), "nor can one with a full disk");
         let waits = first_action(&caught_up(), &[2, 1, 3], &[], &[], |view| view.may_rebalance = false);
         assert_eq!(waits, Some((Action::Sleep, 5)), "it sleeps while transfers are rate-limited");
+    }
+
+    #[test]
+    fn transfers_that_fail_get_rarer_until_one_succeeds() {
+        let leading = caught_up();
+        let following = Status { role: Role::Follower, leader: Some(NodeId(2)), ..caught_up() };
+        let replicas = [2, 1, 3].map(NodeId);
+        let start = Instant::now();
+        let mut tracker = GroupTracker::new(start);
+        let transfers = (0..510).filter(|second| {
+            let view = view_of(if *second == 500 { &following } else { &leading }, &replicas);
+            let action = tracker.next_action(&view, start + Duration::from_secs(*second));
+            matches!(action, Some(Action::TransferLeader { .. }))
+        });
+        assert_eq!(Vec::from_iter(transfers), [6, 17, 38, 79, 160, 321, 482, 507]);
     }
 
     #[test]
