@@ -225,8 +225,12 @@ impl Plan {
         let RestorePlan { cluster, own, tables, left_out, passed_over } = &self.tables;
         let planned = tables.iter().map(|PlannedTable { table_name, time_ms, note, .. }| {
             let note = note.as_ref().map_or(String::new(), |note| format!(" ({note})"));
-            let moment =
-                if *time_ms == LATEST { "its latest moment".to_owned() } else { format_rfc3339(*time_ms) };
+            let moment = match *time_ms {
+                LATEST => "its latest moment".to_owned(),
+                // A backup's own moment is a little later, and the restore reports that.
+                ms if self.backup_arn.is_some() => format!("the request at {}", format_rfc3339(ms)),
+                ms => format_rfc3339(ms),
+            };
             format!("  table {table_name} as of {moment}{note}")
         });
         let unplanned = left_out
