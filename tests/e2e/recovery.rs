@@ -204,26 +204,38 @@ async fn a_stream_whose_start_the_catalog_has_lost_can_be_turned_on_again() {
     assert_eq!(History::read(&client, &new.name).await.records[0].1.keys, key("after"));
 }
 
-#[tokio::test]
-async fn a_partition_that_has_lost_its_shards_opens_them_again() {
+/// Changes a table's stream to each of `views`, loses that in its partition's log, and recovers. Returns the streams' ARNs.
+async fn lose_shards(views: &[Option<StreamViewType>]) -> (Cluster, NewTable, Vec<String>) {
     let mut cluster = Cluster::start(1).await;
     let new = NewTable { partitions: 1, ..sample::table("items", None) };
     cluster.client().create_table(&new).await.expect("a table is created");
     cluster.everywhere(&new.name).await;
     let end = ends(&cluster).await["items"];
     let mut arns = Vec::new();
-    for view in [Some(StreamViewType::KeysOnly), None, Some(StreamViewType::NewImage)] {
-        cluster.client().update_stream(&new.name, view).await.expect("it is changed");
+    for view in views {
+        cluster.client().update_stream(&new.name, *view).await.expect("it is changed");
         arns.extend(cluster.everywhere(&new.name).await.latest_stream_arn);
     }
     cluster.kill(0);
     cut_logs(&cluster.nodes[0].data, &[end]);
     recover(&mut cluster).await;
+    (cluster, new, arns)
+}
 
+#[tokio::test]
+async fn a_partition_that_has_lost_its_shards_opens_them_again() {
+    let (cluster, new, arns) =
+        lose_shards(&[Some(StreamViewType::KeysOnly), None, Some(StreamViewType::NewImage)]).await;
     let client = cluster.client();
     client.put_item(&new.name, &key("after"), WriteOptions::default()).await.expect("it is put");
     assert_eq!(History::read(&client, &new.name).await.records[0].1.keys, key("after"));
     assert!(History::read_until(&client, &arns[0], |_| false).await.records.is_empty());
+}
+
+#[tokio::test]
+async fn readers_find_the_end_of_a_lost_shard() {
+    let (cluster, _, arns) = lose_shards(&[Some(StreamViewType::KeysOnly), None]).await;
+    assert!(History::read_until(&cluster.client(), &arns[0], |_| false).await.records.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
