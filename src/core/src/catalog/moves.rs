@@ -164,9 +164,24 @@ pub enum MoveCommand {
         /// Now, ms since 1970.
         now_ms: u64,
     },
+    /// The same for a split partition and the descendants that its survivor lacks: for all or none. Since format 16.
+    RecoverLineage {
+        /// The partitions, and the epochs that they must still have.
+        groups: BTreeMap<GroupId, u64>,
+        /// The node whose replica continues alone.
+        survivor: NodeId,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
 }
 
 impl Partition {
+    /// The [fence](Placement::fence) for a node's replica. A survivor may be behind it, and has nobody to catch up with.
+    pub fn fence_for(&self, node: NodeId) -> Option<Position> {
+        let is_survivor = self.placement.is_recovering && self.replicas == [node];
+        self.placement.fence.filter(|_| !is_survivor)
+    }
+
     /// Whether a node is still getting its replica.
     pub fn is_incoming(&self, node: NodeId) -> bool {
         let moving = self.placement.moving.as_ref();
@@ -235,15 +250,24 @@ impl Catalog {
             }
             MoveCommand::SetPaused(is_paused) => self.is_planner_paused = is_paused,
             MoveCommand::Recover { group, epoch, survivor, now_ms } => {
-                let Some(lost) =
-                    self.partitions.get(&group).filter(|it| it.placement.epoch == epoch).cloned()
-                else {
-                    return Err(Refusal::Invalid(format!("partition {group} has changed meanwhile")));
-                };
-                self.recover_partition(lost, survivor, now_ms, absent);
+                self.recover_partition(self.partition_in_epoch(group, epoch)?, survivor, now_ms, absent);
+            }
+            MoveCommand::RecoverLineage { groups, survivor, now_ms } => {
+                let lost = groups.into_iter().map(|(group, epoch)| self.partition_in_epoch(group, epoch));
+                for lost in lost.collect::<Result<Vec<_>, _>>()? {
+                    // Those of a global index are gone once it is being rebuilt.
+                    if self.partitions.contains_key(&lost.group) {
+                        self.recover_partition(lost, Some(survivor), now_ms, absent);
+                    }
+                }
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn partition_in_epoch(&self, group: GroupId, epoch: u64) -> Result<Partition, Refusal> {
+        let unchanged = self.partitions.get(&group).filter(|it| it.placement.epoch == epoch);
+        unchanged.cloned().ok_or_else(|| Refusal::Invalid(format!("partition {group} has changed meanwhile")))
     }
 
     fn recover_partition(

@@ -70,6 +70,21 @@ fn a_node_gets_a_partition_back_only_after_it_has_deleted_it() {
 }
 
 #[test]
+fn only_a_survivor_is_free_of_the_fence_and_only_until_it_has_settled() {
+    let fences = |catalog: &Catalog| {
+        [1, 2].map(|node| Some(catalog.partitions[&GROUP].fence_for(NodeId(node))?.index))
+    };
+    let mut catalog = cluster();
+    assign(&mut catalog, &[1, 2, 4]);
+    settle(&mut catalog, 1);
+    let recover = MoveCommand::Recover { group: GROUP, epoch: 1, survivor: Some(NodeId(1)), now_ms: 9 };
+    catalog.execute(Command::Moves(recover));
+    assert_eq!(fences(&catalog), [None, Some(10)]);
+    settle(&mut catalog, 2);
+    assert_eq!(fences(&catalog), [Some(20); 2]);
+}
+
+#[test]
 fn a_leader_that_has_not_seen_a_move_taken_back_does_not_settle_it() {
     let mut catalog = cluster();
     assign(&mut catalog, &[1, 2, 4]);

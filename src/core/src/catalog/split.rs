@@ -297,6 +297,17 @@ impl Catalog {
         parents.filter(is_due).map(|(table, parent)| (table.id, parent.group)).collect()
     }
 
+    /// Whether a descendant of a split partition is down or is being recovered. A replica that has missed the split may then have the
+    /// last copy of its items.
+    pub fn may_be_recovered(&self, parent: GroupId, dead: &BTreeSet<NodeId>) -> bool {
+        let children = self.partitions.get(&parent).into_iter().flat_map(Partition::children);
+        children.filter_map(|group| self.partitions.get(group)).any(|child| {
+            let is_down =
+                2 * child.holders().iter().filter(|it| dead.contains(it)).count() >= child.holders().len();
+            is_down || child.placement.is_recovering || self.may_be_recovered(child.group, dead)
+        })
+    }
+
     /// Whether a trigger or a consumer has not finished a shard. Only the shard's log can tell it that it has lost records.
     fn has_reader(&self, table: TableId, shard: ShardKey) -> bool {
         let mut triggers = self.triggers.values().filter(|trigger| trigger.table == table);

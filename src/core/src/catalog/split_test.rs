@@ -1,7 +1,8 @@
 use super::*;
 use crate::{
-    catalog::{Command, LeaderReport, Lineage, StreamStatus, Streams},
+    catalog::{Command, LeaderReport, Lineage, MoveCommand, StreamStatus, Streams},
     model::StreamViewType,
+    stream::ShardId,
 };
 
 const PARENT: GroupId = GroupId(1);
@@ -30,6 +31,12 @@ fn report(catalog: &mut Catalog, stream_ms: u64, seal: Option<u64>, is_trimmed: 
         trimmed: seal.filter(|_| is_trimmed),
         lineage: Lineage { seal: reported, ..Lineage::default() },
     }]));
+}
+
+/// Lets node 1 continue alone with the parent and its children, if they have these epochs.
+fn recover(catalog: &mut Catalog, epochs: [u64; 3]) {
+    let groups = (1..).map(GroupId).zip(epochs).collect();
+    catalog.apply(Command::Moves(MoveCommand::RecoverLineage { groups, survivor: NodeId(1), now_ms: 2000 }));
 }
 
 /// A table with a stream whose one partition was sealed at 20.
@@ -86,6 +93,38 @@ fn a_parent_retires_when_it_is_complete_trimmed_and_its_calls_are_old() {
     catalog.execute(Command::Split(SplitCommand::Retire { now_ms: late }));
     assert!(!catalog.partitions.contains_key(&PARENT) && table(&catalog).parents.is_empty());
     assert_eq!(table(&catalog).streams[0].shards.len(), 2);
+}
+
+#[test]
+fn a_parent_may_be_needed_while_its_children_are_down_or_being_recovered() {
+    let (mut catalog, _) = split();
+    assert!(!catalog.may_be_recovered(PARENT, &[NodeId(2)].into()));
+    assert!(catalog.may_be_recovered(PARENT, &[NodeId(2), NodeId(3)].into()));
+    recover(&mut catalog, [0; 3]);
+    assert!(catalog.may_be_recovered(PARENT, &BTreeSet::new()));
+}
+
+#[test]
+fn a_parent_and_its_children_are_recovered_together_or_not_at_all() {
+    let recovering = |epochs| {
+        let (mut catalog, _) = split();
+        recover(&mut catalog, epochs);
+        catalog.partitions.values().filter(|it| it.placement.is_recovering).count()
+    };
+    assert_eq!([[0, 0, 0], [7, 0, 0], [0, 0, 7]].map(recovering), [3, 0, 0]);
+}
+
+#[test]
+fn children_follow_the_shard_that_a_repeated_split_ends() {
+    let (mut catalog, stream_ms) = split();
+    let id = table(&catalog).id;
+    let stream = &mut catalog.tables.get_mut(&id).expect("the table").streams[0];
+    let missed_rollover = ShardId { created_ms: 900, group: PARENT };
+    stream.shards.get_mut(&GroupId(3)).expect("a child").parent = Some(missed_rollover);
+    recover(&mut catalog, [0; 3]);
+    report(&mut catalog, stream_ms, Some(12), false);
+    let stream = &table(&catalog).streams[0];
+    assert_eq!(stream.spans(GroupId(3))[0].parent, Some(stream.spans(PARENT)[0].id));
 }
 
 #[test]

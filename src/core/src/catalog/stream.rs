@@ -72,6 +72,17 @@ impl Stream {
         spans
     }
 
+    /// Makes the last shard of a split partition the parent of its children's. A split that a recovery repeats may end another
+    /// shard than it did at first.
+    fn link_children(&mut self, parent: GroupId, children: &[GroupId]) {
+        let Some(last) = self.spans(parent).pop() else { return };
+        for child in children {
+            if let Some(shard) = self.shards.get_mut(child) {
+                shard.parent = Some(last.id);
+            }
+        }
+    }
+
     /// Whether its records are discarded.
     pub fn is_discarded(&self) -> bool {
         self.ended_ms == Some(DISCARDED_MS)
@@ -312,6 +323,10 @@ impl Catalog {
             }
             let indexes = shard.rollovers.iter().map(|rollover| rollover.index);
             shard.listed_from = indexes.filter(|index| *index <= end).max().unwrap_or(0);
+        }
+        let continued = table.streams.iter_mut().find(|it| Some(it.stream_ms) == continued_ms);
+        if let Some(stream) = continued.filter(|_| self.format >= format::RECOVERED_SPLITS) {
+            stream.link_children(report.group, partition.children());
         }
         if let Some(seal) = report.lineage.seal {
             self.add_children(report.group, seal, report.newest_stream_ms);

@@ -5,10 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use watertable_core::{
     catalog::{Catalog, Command, Partition, SplitCommand},
-    model::{
-        format,
-        id::{GroupId, NodeId},
-    },
+    model::{format, id::NodeId},
 };
 use watertable_raft::Status;
 
@@ -118,22 +115,11 @@ async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
     }
     let retirements = catalog.retirements(now_ms);
     if !retirements.is_empty()
-        && !retirements.iter().any(|(_, group)| may_be_recovered(catalog, *group, &dead))
+        && !retirements.iter().any(|(_, group)| catalog.may_be_recovered(*group, &dead))
         && let Err(error) = node.command(Command::Split(SplitCommand::Retire { now_ms })).await
     {
         tracing::debug!(%error, "could not retire split partitions; retrying");
     }
-}
-
-/// Whether a descendant of a split partition is down or is being recovered. A replica that has missed the split may then have the
-/// last copy of its items.
-fn may_be_recovered(catalog: &Catalog, parent: GroupId, dead: &BTreeSet<NodeId>) -> bool {
-    let children = catalog.partitions.get(&parent).into_iter().flat_map(Partition::children);
-    children.filter_map(|group| catalog.partitions.get(group)).any(|child| {
-        let is_down =
-            2 * child.holders().iter().filter(|it| dead.contains(it)).count() >= child.holders().len();
-        is_down || child.placement.is_recovering || may_be_recovered(catalog, child.group, dead)
-    })
 }
 
 #[cfg(test)]

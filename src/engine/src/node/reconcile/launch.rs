@@ -47,9 +47,7 @@ pub(super) async fn start_replica(
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
     machine.set_observer(shared.environment.observer.clone());
-    // A survivor may be behind the fence, and has nobody to catch up with.
-    let is_survivor = partition.placement.is_recovering && partition.replicas == [node.id()];
-    let fence = partition.placement.fence.filter(|_| !is_survivor);
+    let fence = partition.fence_for(node.id());
     let view = PartitionView {
         format: partition.format,
         table,

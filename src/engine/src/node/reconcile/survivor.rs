@@ -98,7 +98,17 @@ impl Node {
     /// Begins the recovery.
     pub(crate) async fn recover_partition(&self, recovery: &PartitionRecovery) -> Result<(), Error> {
         let survivor = recovery.survivor.map(|(node, _)| node);
-        for partition in recovery.unborn.iter().chain([&recovery.partition]) {
+        let partitions = recovery.unborn.iter().chain([&recovery.partition]);
+        if let Some(survivor) = survivor
+            && !recovery.unborn.is_empty()
+            && self.catalog().format >= format::RECOVERED_SPLITS
+        {
+            // If only the children were given up, a lost node that returns would take the items from the parent, too.
+            let groups = partitions.map(|it| (it.group, it.placement.epoch)).collect();
+            let recover = MoveCommand::RecoverLineage { groups, survivor, now_ms: self.now_ms() };
+            return self.command(Command::Moves(recover)).await.map(drop);
+        }
+        for partition in partitions {
             let recover = MoveCommand::Recover {
                 group: partition.group,
                 epoch: partition.placement.epoch,
