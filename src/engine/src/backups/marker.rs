@@ -37,7 +37,9 @@ pub(super) async fn run(node: &Node) {
         drop(node.archive().marker.send_replace((folder.clone(), found)));
         let changed =
             catalog.wait_for(|catalog| catalog.archive.folder != folder || catalog.archive.home != home);
-        drop(timeout(pause, changed).await);
+        if let Ok(Err(_)) = timeout(pause, changed).await {
+            return;
+        }
     }
 }
 

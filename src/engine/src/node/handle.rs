@@ -229,7 +229,13 @@ impl Node {
         condition: impl FnMut(&Arc<Catalog>) -> bool,
     ) {
         let mut catalog = self.shared.catalog.clone();
-        let _ = tokio::time::timeout(timeout, catalog.wait_for(condition)).await;
+        let met = async {
+            // The catalog's replica has failed. To return at once would make a caller's loop spin.
+            if catalog.wait_for(condition).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let _ = tokio::time::timeout(timeout, met).await;
     }
 
     /// Now, ms since 1970.
