@@ -169,6 +169,50 @@ fn deleted_values_go_although_their_deletions_cause_no_ordinary_merge() {
 }
 
 #[test]
+fn replaced_values_go_although_their_small_successors_cause_no_ordinary_merge() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = Model::open(directory.path());
+    model.store(0..1000, Some(LARGE));
+    model.merge();
+    model.store(0..1000, Some(16));
+    until("the blobs being gone", || used_bytes(&blobs(directory.path())) == 0);
+    check(&model.fjall.view(), &model.items);
+}
+
+#[test]
+fn a_round_of_tiny_values_does_not_have_large_tables_rewritten() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = Model::open(directory.path());
+    model.store(0..1000, Some(LARGE));
+    model.store(5000..6500, Some(4000));
+    model.merge();
+    model.store(3000..4000, Some(8)); // among the others, or fjall would only move the table down
+    let view = model.fjall.view();
+    assert_eq!(view.unmerged, 1);
+    assert!(!view.may_hide_blob_garbage().unwrap());
+}
+
+#[test]
+fn a_table_that_lists_an_unknown_blob_file_is_damage() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = Model::open(directory.path());
+    model.store(0..7, Some(LARGE));
+    let path = model.fjall.view().tables().next().unwrap().path.to_path_buf();
+    drop(model);
+    let whole = fs::read(&path).unwrap();
+    // One file, its number, and how many of its blobs the table points to.
+    let list = [&1_u32.to_le_bytes()[..], &0_u64.to_le_bytes(), &7_u64.to_le_bytes()].concat();
+    let start = whole.windows(list.len()).position(|bytes| bytes == list).unwrap();
+    for at in [4, 0] {
+        let mut damaged = whole.clone();
+        damaged[start + at] ^= 0x80;
+        fs::write(&path, damaged).unwrap();
+        let opened = Fjall::open(directory.path(), 0, FreeBytes::of(directory.path()));
+        assert!(matches!(opened, Err(Error::Corrupt { .. })), "{at}");
+    }
+}
+
+#[test]
 fn a_value_is_read_only_if_it_is_visited() {
     let directory = tempfile::tempdir().unwrap();
     let mut model = Model::open(directory.path());

@@ -82,7 +82,7 @@ impl Fjall {
             let keyspace = database.keyspace("items", options)?;
             sync_names(keyspace.path())?;
             sync_names(path)?;
-            levels.update(&keyspace);
+            levels.update(&keyspace).check_blob_links()?;
             writeback.begin(keyspace.path());
             let reaper = Reaper::start(keyspace.clone(), levels.clone())?;
             let merger = Merger::start(keyspace.clone(), levels.clone(), writeback.clone(), free_bytes)?;

@@ -7,6 +7,7 @@
 
 use std::{
     collections::BTreeSet,
+    io,
     ops::Bound,
     sync::{Arc, Mutex, PoisonError, RwLock, Weak},
 };
@@ -20,7 +21,7 @@ use lsm_tree::{
     table::filter::standard_bloom,
 };
 
-use super::blobs::Blobs;
+use super::{blobs::Blobs, merger::REWRITTEN_MAX};
 use crate::{
     batch::{Bounds, SCALE},
     disk::Size,
@@ -128,7 +129,7 @@ impl Levels {
         Ok(self.blob_bytes().saturating_sub(referenced))
     }
 
-    /// Whether the store is mostly blobs, and an eighth of them may be deleted, or replaced in the middle levels. That shows only
+    /// Whether the store is mostly blobs, and an eighth of them may be deleted, or replaced. That shows only
     /// when levels are merged, and fjall does that by the number and size of their tables, in which a blob hardly counts.
     pub(crate) fn may_hide_blob_garbage(&self) -> Result<bool> {
         if self.blob_bytes() <= self.size_bytes() / 2 {
@@ -143,7 +144,39 @@ impl Levels {
         } else {
             keys
         };
-        Ok(blob_bytes > self.size_bytes() / 8 || deletions > suspects / 8)
+        let upper_bytes: u64 = self.upper_tables().map(|table| table.metadata.file_size).sum();
+        let is_affordable = self.table_bytes() <= SMALL_TABLE_BYTES.max(upper_bytes * REWRITTEN_MAX);
+        Ok(blob_bytes > self.size_bytes() / 8
+            || deletions > suspects / 8
+            || (is_affordable && self.upper_small_entries()? > keys / 8))
+    }
+
+    /// The tables above the last level.
+    fn upper_tables(&self) -> impl Iterator<Item = &Table> {
+        self.tables().take(self.unmerged).chain(&self.middle)
+    }
+
+    /// How many entries of the upper tables point to no blob. Each may have replaced one. Reads the disk for each table.
+    fn upper_small_entries(&self) -> Result<u64> {
+        let count = |table: &Table| {
+            let links = table.list_blob_file_references()?.unwrap_or_default();
+            Ok(table.metadata.item_count.saturating_sub(links.iter().map(|link| link.len as u64).sum()))
+        };
+        self.upper_tables().map(count).sum()
+    }
+
+    /// Errors: a table lists a blob file that the store lacks. These lists have no checksum, and fjall's merge would panic.
+    pub(crate) fn check_blob_links(&self) -> Result<()> {
+        let Some(blobs) = &self.blobs else { return Ok(()) };
+        for table in self.tables() {
+            let links = table.list_blob_file_references()?.unwrap_or_default();
+            if let Some(link) = links.iter().find(|link| !blobs.files.contains_key(&link.blob_file_id)) {
+                let damage =
+                    format!("table {} lists the unknown blob file {}", table.id(), link.blob_file_id);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, damage).into());
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn table_bytes(&self) -> u64 {

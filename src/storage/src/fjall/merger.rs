@@ -40,7 +40,7 @@ const LEVEL_PART_BYTES: u64 = 12 * TABLE_BYTES;
 /// fjall's number of the level at the bottom, where deleted keys end.
 const LAST_LEVEL: u8 = 6;
 /// To reclaim a byte, up to so many are rewritten in each level.
-const REWRITTEN_MAX: u64 = 32;
+pub(super) const REWRITTEN_MAX: u64 = 32;
 /// Pause before a merge that has failed is considered again.
 const RETRY_PAUSE: Duration = Duration::from_millis(1000 / SCALE as u64);
 
