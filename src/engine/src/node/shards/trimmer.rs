@@ -326,7 +326,14 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &Catal
         return;
     }
     // A group without a majority accepts no entry until it has one again: the others do not wait for it.
-    let _ = timeout(PROPOSAL_TIMEOUT, propose_horizon(node, replica, old, index)).await;
+    let propose = || timeout(PROPOSAL_TIMEOUT, propose_horizon(node, replica, old, index));
+    let cut_index = || replica.state.borrow().cut_index();
+    let before = cut_index();
+    let _ = propose().await;
+    // A trim stops where the archive's history begins. The entries after that are just as due.
+    if old.offloads && before < cut_index() && cut_index() < Some(index) {
+        let _ = propose().await;
+    }
 }
 
 /// The last entry that is old enough, and that no reader holds; `None`: the log is cut there already.
