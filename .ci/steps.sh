@@ -61,7 +61,7 @@ noting_skips() {
     "$@" | tee "$log" || status=$?
     sed -nE -e "s|^NOT TESTED: |$1: |p" -e "s|^([^ ]+) +skipped: |$1: \1, because |p" \
         -e 's|^NOT INSTALLED: |installing |p' "$log" >>"$results/skipped"
-    ((status == 0)) || grep -E '^[^ ]+ +failed |^ +(FAILED |ERROR |E  |it had not ended|[A-Za-z.]*Error\b|[A-Za-z.]+: Timeout )' "$log" >>"$results/failures" || true
+    ((status == 0)) || grep -E '^failed: |^expected that |^[^ ]+ +failed |^ +(FAILED |ERROR |E  |it had not ended|[A-Za-z.]*Error\b|[A-Za-z.]+: Timeout )' "$log" >>"$results/failures" || true
     return "$status"
 }
 
