@@ -18,6 +18,7 @@ pub(super) mod catalog;
 mod dictionary;
 pub(super) mod items;
 pub(super) mod leaders;
+mod page_round;
 pub(super) mod partition;
 pub(super) mod request;
 mod service;

@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeMap,
+    iter,
     ops::Bound,
     sync::{
         Arc,
@@ -30,16 +31,12 @@ use watertable_storage::Items;
 
 use super::{
     attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW, caller_deadline},
+    page_round::PageRound,
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
 };
 use crate::node::{Error, Node, replica::handle::Replica};
-
-/// Maximum number of partitions that a scan reads at once, if the previous ones held few items.
-const READS_MAX: usize = 8;
-/// Each read has its own copy of the expressions. With larger ones, partitions are read one after another.
-const EXPRESSION_BYTES_MAX: usize = 256 * 1024;
 
 /// A page that ends within these limits costs about as much as handing it to another thread, and is read like single items.
 const SHORT_PAGE: PageLimits = PageLimits { items_max: 100, bytes_max: 128 * 1024 };
@@ -424,22 +421,27 @@ impl Node {
         Ok(hashes.into_iter().filter_map(|hashes| part_of(&read.range, hashes)).collect())
     }
 
-    /// Reads parts in order into one page. While they hold few items, it reads more and more of them at once: otherwise a
-    /// table of many small partitions would cost a round trip for each.
+    /// Reads parts in order into one page. While they hold few items, it reads several at once.
     async fn read_parts(&self, parts: &[KeyRange], read: &ItemPageRequest) -> Result<Page, Error> {
         let PageLimits { items_max, bytes_max } = read.limits;
         let mut page = Page::default();
-        let (mut next, mut width) = (0, 1);
-        let is_light = parts.len() > 2 && read.select.clone().message_bytes() <= EXPRESSION_BYTES_MAX;
+        let mut next = 0;
+        let mut has_overshot = false;
+        let expression_bytes = if parts.len() > 2 { read.select.clone().message_bytes() } else { 0 };
+        // The rest of a partition says little about the others.
+        let partial = usize::from(matches!(read.range, (Bound::Excluded(_), _)));
         while next < parts.len() {
-            let limits =
-                PageLimits { items_max: items_max - page.scanned, bytes_max: bytes_max - page.bytes };
-            let reads = parts[next..].iter().take(width).map(|part| self.read_part(part, limits, read));
+            let whole_partitions = if has_overshot { 0 } else { next.saturating_sub(partial) };
+            let round = PageRound::after(&page, whole_partitions, read.limits, expression_bytes);
+            let limits = iter::once(round.room).chain(iter::repeat(round.ahead)).take(round.reads);
+            let reads =
+                parts[next..].iter().zip(limits).map(|(part, limits)| self.read_part(part, limits, read));
             for (at, read) in join_all(reads).await.into_iter().enumerate() {
                 let read = read?;
                 let fits = read.scanned < items_max - page.scanned && read.bytes < bytes_max - page.bytes;
-                if at > 0 && !fits {
-                    break; // earlier parts used some of the limits: read it again with what is left
+                has_overshot = at > 0 && (!fits || read.last_key.is_some());
+                if has_overshot {
+                    break; // read it again, alone and with exactly the room that is left
                 }
                 page.items.extend(read.items);
                 page.count += read.count;
@@ -452,8 +454,6 @@ impl Node {
                     return Ok(page);
                 }
             }
-            let is_sparse = page.bytes < bytes_max / 4 && page.scanned < items_max / 4;
-            width = if is_sparse && is_light { (2 * width).min(READS_MAX) } else { 1 };
         }
         Ok(page)
     }
