@@ -330,8 +330,11 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &Catal
     let cut_index = || replica.state.borrow().cut_index();
     let before = cut_index();
     let _ = propose().await;
-    // A trim stops where the archive's history begins. The entries after that are just as due.
-    if old.offloads && before < cut_index() && cut_index() < Some(index) {
+    // A trim stops where the archive's history begins. The entries after that are just as due. If the archive lacks
+    // them, they wait for the next check, by which a full log may have room again.
+    let is_archived =
+        || offload(node, replica.group.id(), &replica.state.borrow(), index, old.before_ms).is_ok();
+    if old.offloads && before < cut_index() && cut_index() < Some(index) && is_archived() {
         let _ = propose().await;
     }
 }
