@@ -426,13 +426,15 @@ impl Node {
         let PageLimits { items_max, bytes_max } = read.limits;
         let mut page = Page::default();
         let mut next = 0;
+        let mut empty_partitions = 0;
         let mut has_overshot = false;
         let expression_bytes = if parts.len() > 2 { read.select.clone().message_bytes() } else { 0 };
         // The rest of a partition says little about the others.
         let partial = usize::from(matches!(read.range, (Bound::Excluded(_), _)));
         while next < parts.len() {
             let whole_partitions = if has_overshot { 0 } else { next.saturating_sub(partial) };
-            let round = PageRound::after(&page, whole_partitions, read.limits, expression_bytes);
+            let round =
+                PageRound::after(&page, whole_partitions, empty_partitions, read.limits, expression_bytes);
             let limits = iter::once(round.room).chain(iter::repeat(round.ahead)).take(round.reads);
             let reads =
                 parts[next..].iter().zip(limits).map(|(part, limits)| self.read_part(part, limits, read));
@@ -449,6 +451,7 @@ impl Node {
                 page.bytes += read.bytes;
                 page.fetched += read.fetched;
                 next += 1;
+                empty_partitions = if read.scanned == 0 { empty_partitions + 1 } else { 0 };
                 if read.last_key.is_some() {
                     page.last_key = read.last_key;
                     return Ok(page);

@@ -23,10 +23,12 @@ pub(super) struct PageRound {
 }
 
 impl PageRound {
-    /// The next round of a page that holds `whole_partitions` so far. With none, it has one read.
+    /// The next round of a page that holds `whole_partitions` so far, and ends with `empty_partitions`. With no whole one,
+    /// it has one read.
     pub(super) fn after(
         page: &Page,
         whole_partitions: usize,
+        empty_partitions: usize,
         limits: PageLimits,
         expression_bytes: usize,
     ) -> Self {
@@ -37,6 +39,7 @@ impl PageRound {
         let fitting = |room: usize, used: usize| room.saturating_mul(whole_partitions) / used.max(1);
         let reads = fitting(room.items_max, page.scanned)
             .min(fitting(room.bytes_max, page.bytes))
+            .max(2 * empty_partitions)
             .min(GROWTH_MAX * whole_partitions)
             .min(EXPRESSION_BYTES_MAX / expression_bytes.max(1))
             .clamp(1, READS_MAX);
@@ -52,7 +55,7 @@ mod tests {
     const LIMITS: PageLimits = PageLimits { items_max: 1000, bytes_max: 1_000_000 };
 
     fn round(scanned: usize, bytes: usize, whole_partitions: usize) -> PageRound {
-        PageRound::after(&Page { scanned, bytes, ..Page::default() }, whole_partitions, LIMITS, 0)
+        PageRound::after(&Page { scanned, bytes, ..Page::default() }, whole_partitions, 0, LIMITS, 0)
     }
 
     #[test]
@@ -68,11 +71,18 @@ mod tests {
     }
 
     #[test]
+    fn empty_partitions_widen_the_rounds_of_a_nearly_full_page() {
+        let page = Page { scanned: 999, ..Page::default() };
+        let reads = |empty| PageRound::after(&page, 1 + empty, empty, LIMITS, 0).reads;
+        assert_eq!([0, 1, 3, 9].map(reads), [1, 2, 6, 18]);
+    }
+
+    #[test]
     fn a_wide_round_is_bounded_in_bytes() {
         let wide = round(1, 10, 9);
         assert_eq!(wide.room, PageLimits { items_max: 999, bytes_max: 999_990 });
         assert_eq!(wide.ahead, PageLimits { items_max: 999, bytes_max: 250_000 });
-        let reads = |bytes| PageRound::after(&Page::default(), 9, LIMITS, bytes).reads;
+        let reads = |bytes| PageRound::after(&Page::default(), 9, 9, LIMITS, bytes).reads;
         assert_eq!([256 * 1024, 4 * 1024 * 1024].map(reads), [8, 1]);
     }
 }
