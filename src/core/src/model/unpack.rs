@@ -1,7 +1,7 @@
 //! Decodes MessagePack as [`format`](super::format) writes it: structs as maps, enums by variant name.
 //!
 //! `rmp_serde` could decode it, too. But it asks of every value what it is, and so makes code for each kind of value for
-//! each type that is stored: a tenth more for this program (`docs/performance.md`). It also does not limit how deep enums
+//! each type that is stored: a tenth more for this program (`docs/decisions.md`). It also does not limit how deep enums
 //! nest. This decoder reads only what the type expects. Errors say what was expected, not where.
 
 use std::fmt::Display;
