@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import http.client
 import json
 import os
 import pathlib
@@ -12,7 +13,7 @@ import tempfile
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "upgrade"))
 from faults import preload
-from nodes import Cluster
+from nodes import TIMEOUT_SECONDS, Cluster
 from programs import Program, UsageError
 
 
@@ -38,6 +39,13 @@ def started(program, nodes=3, with_faults=False, flags=()):
 def memory_mib(process, field):
     status = pathlib.Path(f"/proc/{process.pid}/status").read_text()
     return int(re.search(rf"{field}:\s*(\d+)", status)[1]) // 1024
+
+
+def metric(node, name):
+    with contextlib.closing(http.client.HTTPConnection(node.address, timeout=TIMEOUT_SECONDS)) as connection:
+        connection.request("GET", "/metrics")
+        text = connection.getresponse().read().decode()
+    return float(re.search(rf"^{name} (\S+)$", text, re.MULTILINE)[1])
 
 
 def cpu_seconds(cluster):
