@@ -17,6 +17,8 @@ from destinations import Postgres
 
 ACCOUNTS = 2000
 STEPS_PER_SECOND = 10
+# Under a falling load, a leak could look level.
+BEHIND_SECONDS_MAX = 60
 SAMPLE_SECONDS = 10
 STREAM = ["--stream", "new-and-old-images", "--retention", "3m", "--partitions", "4"]
 
@@ -160,7 +162,7 @@ class Soak:
 
 
 def soak(folder, seconds):
-    """Returns the samples, and raises if any data is wrong."""
+    """Returns the samples, and raises if any data is wrong or the load falls behind."""
     samples = []
     with contextlib.ExitStack() as stack, open(folder / "samples.jsonl", "w", buffering=1) as file:
         subject = Soak(folder, stack)
@@ -173,6 +175,8 @@ def soak(folder, seconds):
                 if len(samples) % 6 == 0:
                     print(f"{elapsed / 60:.0f} min: {subject.versions.total()} writes of accounts", file=sys.stderr)
             due += 1 / STEPS_PER_SECOND
-            time.sleep(max(0, due - time.monotonic()))
+            behind = time.monotonic() - due
+            assert behind <= BEHIND_SECONDS_MAX, f"the load is {behind:.0f} s behind: the nodes are slow, or lack CPU"
+            time.sleep(max(0, -behind))
         subject.check()
     return samples
