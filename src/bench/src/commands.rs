@@ -142,7 +142,7 @@ pub async fn run(global: &Global, command: Command) -> Result<(), Error> {
         measured = measure(global, &client, dialer, &command, &table, fresh) => measured,
         _ = tokio::signal::ctrl_c().map(drop) => Err(Error::Negative("interrupted".into())),
     };
-    if fresh {
+    if arguments.table.is_none() {
         // Do not wait: the measurement is over, and the cluster finishes the deletion on its own.
         let deleted = client.delete_table(&table.name).await;
         if let Err(error) = deleted {
@@ -215,7 +215,7 @@ async fn measure(
     Report { name, table, arguments }.print(global.output, &measured)
 }
 
-/// The table to run on, and whether to delete it afterwards.
+/// The table to run on, and whether it is new.
 async fn prepare_table(client: &Client, command: &Command) -> Result<(Table, bool), Error> {
     let arguments = command.parts().1;
     let sorted = matches!(command, Command::Query(_));
@@ -240,7 +240,7 @@ async fn prepare_table(client: &Client, command: &Command) -> Result<(Table, boo
         retention_ms: 0,
     };
     client.create_table(&table).await?;
-    Ok((client.wait_active(&table.name, PATIENCE).await?, arguments.table.is_none()))
+    Ok((client.wait_active(&table.name, PATIENCE).await?, true))
 }
 
 fn check_table(table: Table, sorted: bool) -> Result<Table, Error> {
