@@ -98,8 +98,9 @@ impl Selection {
 
     /// As the options of the command.
     pub(crate) fn flags(&self) -> String {
-        let filters = self.filters.iter().map(|pattern| format!("--filter '{pattern}'"));
-        let columns = self.columns.iter().map(|it| format!("--column '{}:{}'", it.name, it.kind));
+        let quoted = |flag: &str, value: &str| format!("--{flag} '{}'", value.replace('\'', r"'\''"));
+        let filters = self.filters.iter().map(|pattern| quoted("filter", pattern));
+        let columns = self.columns.iter().map(|it| quoted("column", &format!("{}:{}", it.name, it.kind)));
         let format = (self.format == RecordFormat::Plain).then(|| "--format plain".to_owned());
         filters
             .chain(columns)
@@ -222,6 +223,13 @@ mod tests {
         let saved = r#"{"version":1,"id":"a","table":{"name":"orders","key":{"partition":{"name":"id","kind":"S"},"sort":null},"selection":{"filters":["{}"],"columns":[{"name":"n","kind":"bigint"}],"format":"Plain"}},"copy":2,"timeline":"t","position":"p","resolved_ms":5,"witness":7}"#;
         assert_eq!(Progress::decode(saved).unwrap().encode(), saved);
         assert!(Progress::decode(&saved.replacen('1', "2", 1)).is_err());
+    }
+
+    #[test]
+    fn flags_are_quoted_for_a_shell() {
+        let filters = vec![r#"{"a":["O'Hare"]}"#.to_owned()];
+        let selection = Selection { filters, columns: Vec::new(), format: RecordFormat::Plain };
+        assert_eq!(selection.flags(), r#"--filter '{"a":["O'\''Hare"]}' --format plain"#);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use clap::ArgMatches;
 
-use super::Error;
+use super::{Error, search::shell_word};
 
 /// `arguments`: those of the command.
 pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
@@ -30,7 +30,8 @@ pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
     if let Some((path, value)) = bare.as_deref().and_then(|clause| clause.split_once('='))
         && (says("attribute that does not exist") || says("Invalid UpdateExpression"))
     {
-        return Some(format!("Text needs quotation marks: --set '{path}=\"{value}\"'"));
+        let clause = format!("{path}={}", serde_json::Value::from(value));
+        return Some(format!("Text needs quotation marks: --set {}", shell_word(&clause)));
     }
     let hint = if says("Syntax error") && !says("UpdateExpression") {
         "An expression has no literals. Write them as placeholders: 'runways > :n' --value :n=2"

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::pin::pin;
 
-use futures::{Stream, TryStreamExt};
 use serde_json::{Value, json};
 use watertable_client::{self as client, Client, ConsumedCapacity, IndexKind, Page, Query, Scan, Select};
 use watertable_core::model::{AttributeName, Item, TableName};
@@ -15,6 +13,7 @@ use super::{
     json::Form,
     output::{Output, lines, print_columns, print_line},
     placeholders::{Expressions, Placeholders},
+    search::shell_word,
 };
 
 /// Maximum columns of a table for people, including the key.
@@ -124,7 +123,8 @@ pub(super) async fn query(
         select: flags.select(),
         capacity: flags.capacity.asked(),
     };
-    Printer::new(output, source.keys, flags).print(client.query_all(table, query)).await
+    let read = |start, limit| client.query(table, Query { start, limit, ..query.clone() });
+    Printer::new(output, source.keys, flags).print(query.start.clone(), read).await
 }
 
 pub(super) async fn scan(
@@ -147,7 +147,8 @@ pub(super) async fn scan(
         select: flags.select(),
         capacity: flags.capacity.asked(),
     };
-    Printer::new(output, source.keys, flags).print(client.scan_all(table, scan)).await
+    let read = |start, limit| client.scan(table, Scan { start, limit, ..scan.clone() });
+    Printer::new(output, source.keys, flags).print(scan.start.clone(), read).await
 }
 
 /// What is known of the table or index to read.
@@ -204,16 +205,23 @@ impl Printer {
         Self { output, form, keys, limit, counts_only, count: 0, scanned: 0, capacity: None }
     }
 
-    async fn print(mut self, pages: impl Stream<Item = Result<Page, client::Error>>) -> Result<(), Error> {
-        let mut pages = pin!(pages);
-        while let Some(page) = pages.try_next().await? {
+    /// `read` gets a page's start key and its limit.
+    async fn print<F: Future<Output = Result<Page, client::Error>>>(
+        mut self,
+        mut start: Option<Item>,
+        read: impl Fn(Option<Item>, Option<u32>) -> F,
+    ) -> Result<(), Error> {
+        let mut left = self.limit;
+        loop {
+            let page = read(start, left).await?;
             self.add(&page)?;
-            if self.limit.is_some_and(|limit| self.scanned >= u64::from(limit)) {
-                if let Some(next) = &page.next {
-                    eprintln!("There may be more: --start '{}'", self.form.write(next));
-                }
+            left = left.map(|left| left.saturating_sub(page.scanned));
+            let Some(next) = page.next else { break };
+            if left == Some(0) {
+                eprintln!("There may be more: --start {}", shell_word(&self.form.write(&next).to_string()));
                 break;
             }
+            start = Some(next);
         }
         self.sum()
     }

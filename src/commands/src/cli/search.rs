@@ -60,7 +60,12 @@ impl SelectionFlags {
 
 /// A flag with its value, quoted for a shell.
 pub(super) fn quoted(flag: &str, value: &str) -> String {
-    format!("--{flag}='{}'", value.replace('\'', r"'\''"))
+    format!("--{flag}={}", shell_word(value))
+}
+
+/// A text that a shell takes as one word, and does not expand.
+pub(super) fn shell_word(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// A time in ms since 1970.
