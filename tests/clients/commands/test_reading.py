@@ -45,7 +45,17 @@ def test_the_hint_at_quotation_marks_can_be_pasted_into_a_shell(node):
     assert node.db.scan(TableName="hinted", ConsistentRead=True)["Items"][0]["airport"] == {"S": "O'Hare"}
 
 
+@pytest.mark.parametrize(
+    ("table", "valid", "suggested"),
+    [("literal", "ok=true", 'city="Paris"'), ("copied", "twin=id", 'PATH="TEXT"')],
+)
+def test_the_hint_at_quotation_marks_blames_no_valid_clause(node, table, valid, suggested):
+    node.run("table", "create", table, "--key", "id:S")
+    said = node.run("item", "update", table, '{"id": "1"}', "--set", valid, "--set", "city=Paris", code=2)
+    assert shlex.split(said.partition("quotation marks:")[2]) == ["--set", suggested]
+
+
 def test_bench_fills_a_named_table_only_if_it_creates_it(node):
     for keys in ("50", "70"):
-        node.run("bench", "stream-tail", "--table", "tailed", "--keys", keys)
+        node.run("bench", "stream-tail", "--table", "tailed", "--keys", keys, "--duration", "1s", "--warm-up", "0s")
         assert node.db.scan(TableName="tailed", Select="COUNT")["Count"] == 50

@@ -22,15 +22,9 @@ pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
     {
         return Some(format!("Is there a table {table}? `watertable table list` shows the names."));
     }
-    let bare = texts("set").into_iter().find(|clause| {
-        clause.split_once('=').is_some_and(|(_, value)| {
-            value.starts_with(char::is_alphabetic) && !value.contains(['(', '+', ':'])
-        })
-    });
-    if let Some((path, value)) = bare.as_deref().and_then(|clause| clause.split_once('='))
-        && (says("attribute that does not exist") || says("Invalid UpdateExpression"))
+    if (says("attribute that does not exist") || says("Invalid UpdateExpression"))
+        && let Some(clause) = quoted_clause(&texts("set"))
     {
-        let clause = format!("{path}={}", serde_json::Value::from(value));
         return Some(format!("Text needs quotation marks: --set {}", shell_word(&clause)));
     }
     let hint = if says("Syntax error") && !says("UpdateExpression") {
@@ -47,4 +41,17 @@ pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
         return None;
     };
     Some(hint.to_owned())
+}
+
+/// The clause of `--set` whose value looks like bare text, with that text quoted. Of several, any may name an attribute on
+/// purpose, and the error does not say which failed: then it is only a pattern.
+fn quoted_clause(clauses: &[String]) -> Option<String> {
+    let mut bare = clauses.iter().filter_map(|clause| clause.split_once('=')).filter(|(_, value)| {
+        value.starts_with(char::is_alphabetic)
+            && !value.contains(['(', '+', ':'])
+            && serde_json::from_str::<serde_json::Value>(value).is_err()
+    });
+    let first = bare.next()?;
+    let (path, value) = if bare.next().is_none() { first } else { ("PATH", "TEXT") };
+    Some(format!("{path}={}", serde_json::Value::from(value)))
 }
