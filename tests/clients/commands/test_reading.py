@@ -46,13 +46,20 @@ def test_the_hint_at_quotation_marks_can_be_pasted_into_a_shell(node):
 
 
 @pytest.mark.parametrize(
-    ("table", "valid", "suggested"),
-    [("literal", "ok=true", 'city="Paris"'), ("copied", "twin=id", 'PATH="TEXT"')],
+    ("table", "valid", "invalid", "suggested"),
+    [
+        ("literal", "ok=true", "city=Paris", ["--set", 'city="Paris"']),
+        ("hyphen", "ok=true", "city=Saint-Denis", ["--set", 'city="Saint-Denis"']),
+        ("copied", "twin=id", "city=Paris", ["--set", 'PATH="TEXT"']),
+        ("dated", "twin=id", "due=2026-01-02", ["--set", 'PATH="TEXT"']),
+        ("overlap", "twin=id", "twin=1", []),
+        ("decrement", "ok=true", "stock=stock-1", []),
+    ],
 )
-def test_the_hint_at_quotation_marks_blames_no_valid_clause(node, table, valid, suggested):
+def test_the_hint_at_quotation_marks_names_only_bare_text(node, table, valid, invalid, suggested):
     node.run("table", "create", table, "--key", "id:S")
-    said = node.run("item", "update", table, '{"id": "1"}', "--set", valid, "--set", "city=Paris", code=2)
-    assert shlex.split(said.partition("quotation marks:")[2]) == ["--set", suggested]
+    said = node.run("item", "update", table, '{"id": "1"}', "--set", valid, "--set", invalid, code=2)
+    assert shlex.split(said.partition("quotation marks:")[2]) == suggested
 
 
 def test_bench_fills_a_named_table_only_if_it_creates_it(node):

@@ -23,6 +23,7 @@ pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
         return Some(format!("Is there a table {table}? `watertable table list` shows the names."));
     }
     if (says("attribute that does not exist") || says("Invalid UpdateExpression"))
+        && !says("Two document paths")
         && let Some(clause) = quoted_clause(&texts("set"))
     {
         return Some(format!("Text needs quotation marks: --set {}", shell_word(&clause)));
@@ -43,15 +44,20 @@ pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
     Some(hint.to_owned())
 }
 
-/// The clause of `--set` whose value looks like bare text, with that text quoted. Of several, any may name an attribute on
-/// purpose, and the error does not say which failed: then it is only a pattern.
+/// The clause of `--set` whose value looks like bare text, with that text quoted. Of several values that are not JSON, any
+/// may be an expression on purpose, and the error does not say which failed: then it is only a pattern.
 fn quoted_clause(clauses: &[String]) -> Option<String> {
-    let mut bare = clauses.iter().filter_map(|clause| clause.split_once('=')).filter(|(_, value)| {
-        value.starts_with(char::is_alphabetic)
-            && !value.contains(['(', '+', ':'])
-            && serde_json::from_str::<serde_json::Value>(value).is_err()
-    });
-    let first = bare.next()?;
-    let (path, value) = if bare.next().is_none() { first } else { ("PATH", "TEXT") };
+    let expressions: Vec<_> = clauses
+        .iter()
+        .filter_map(|clause| clause.split_once('='))
+        .filter(|(_, value)| serde_json::from_str::<serde_json::Value>(value).is_err())
+        .collect();
+    let bare = *expressions.iter().find(|(path, value)| looks_like_text(path, value))?;
+    let (path, value) = if expressions.len() == 1 { bare } else { ("PATH", "TEXT") };
     Some(format!("{path}={}", serde_json::Value::from(value)))
+}
+
+fn looks_like_text(path: &str, value: &str) -> bool {
+    let is_decrement = value.strip_prefix(path).is_some_and(|rest| rest.trim_start().starts_with('-'));
+    value.starts_with(char::is_alphabetic) && !value.contains(['(', '+', ':']) && !is_decrement
 }
