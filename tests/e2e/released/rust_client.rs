@@ -1,4 +1,4 @@
-//! A program that uses every function of the Rust client as released in 0.2 and 0.3. Only add to it: if it has to be edited to
+//! A program that uses every function of the Rust client as released from 0.2 to 0.4. Only add to it: if it has to be edited to
 //! compile, so do the programs of users.
 //!
 //! It relies on what the documentation promises, and on no more:
@@ -33,6 +33,10 @@ use watertable::client::{
 };
 use watertable::client::{
     Backup, BackupRestore, BackupStatus, ClusterPlan, MomentRestore, RecoveryWindow, Restore, RestoreStatus,
+};
+use watertable::client::{
+    BackupList, PlannedTable, RecordSelection, RestorePlan, RestoreQuery, RetentionChange, Search,
+    SearchPage, Undo, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest, UnplannedTable, WindowList,
 };
 use watertable::model::id::{GroupId, NodeId};
 use watertable::model::{
@@ -572,4 +576,104 @@ async fn backups(client: &Client, table: &TableName) -> Outcome {
     assert_eq!(client.delete_backup(&arn).await?.backup_name, "first");
     assert_eq!(client.set_recovery(table, None).await?, None);
     Ok(client.reset_archive().await?)
+}
+
+// What 0.4 has added.
+
+assert_fields! {
+    ConsumedBatch { resolved_ms: Option<u64> }
+    Record { committed_ms: u64 }
+    RestorePlan { tables: Vec<PlannedTable>, left_out: Vec<UnplannedTable> }
+    SearchPage {
+        records: Vec<(String, Record)>, counts: Vec<v1::RecordCounts>, next: Option<String>, progress: f32,
+        complete_from_ms: u64, complete_to_ms: Option<u64>,
+    }
+    UndoItem { key: Item, outcome: UndoOutcome, before: Option<Item>, after: Option<Item> }
+    UndoReport {
+        phase: UndoPhase, progress: f32, to_ms: u64, changes: u64, counts: BTreeMap<UndoOutcome, u64>,
+        effects: v1::UndoEffects, items: Vec<UndoItem>,
+    }
+}
+
+#[rustfmt::skip]
+const _: &[Method] = &[
+    Method::CANCEL_JOBS, Method::PLAN_RESTORE, Method::REWIND_CONSUMER, Method::SEARCH_RECORDS, Method::PLAN_UNDO,
+    Method::UNDO,
+];
+
+#[tokio::test]
+async fn a_program_written_for_0_4_compiles_and_runs() -> Outcome {
+    let cluster = Cluster::start(1).await;
+    let address = &cluster.nodes[0].address;
+    let client = Client::connect(vec![address.clone()], options(None))?;
+    assert!(client.addresses().contains(address));
+    assert!(!client.cluster_id_of(address).await?.is_empty());
+    let table = create_table(&client).await?;
+    let stream = table.latest_stream_arn.as_deref().ok_or("no stream")?;
+    let change: RetentionChange =
+        client.update_retention(&table.name, Duration::from_secs(7_200), false).await?;
+    assert_eq!(change.previous_retention_ms, table.retention_ms);
+    client.put_item(&table.name, &order(1, 10), WriteOptions::default()).await?;
+    let record = first_resolved_record(&client, stream).await?;
+    search_and_undo(&client, stream, &record).await?;
+    assert_eq!(client.get_item(&table.name, &key(1), true).await?, None);
+    let rewound: Result<Consumer, Error> = client
+        .rewind_consumer(&table.name, "absent", ConsumerStart::AtTimestamp, Some(record.created_ms))
+        .await;
+    assert!(rewound.is_err_and(|error| error.is_not_found()));
+    restore_plans(&client, &table.name).await
+}
+
+async fn first_resolved_record(client: &Client, arn: &str) -> Outcome<Record> {
+    let interval = Duration::from_millis(50);
+    let mut subscription =
+        client.subscribe_resolved(arn, Start::TrimHorizon, BTreeMap::new(), interval).await?;
+    let (_, record) = subscription.next().await?.ok_or("it has ended")?;
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    while subscription.resolved_ms() < Some(record.committed_ms) {
+        tokio::time::timeout_at(deadline, subscription.next_delivery()).await??.ok_or("it has ended")?;
+    }
+    Ok(record)
+}
+
+async fn search_and_undo(client: &Client, arn: &str, record: &Record) -> Outcome {
+    let selection = Some(RecordSelection { from_ms: record.committed_ms, ..Default::default() });
+    let mut search =
+        Search { stream_arn: arn.to_owned(), selection: selection.clone(), ..Default::default() };
+    let mut found = Vec::new();
+    loop {
+        let page = client.search_records(&search).await?;
+        found.extend(page.records.into_iter().map(|(_, record)| record.new_image));
+        search.page_token = page.next;
+        if search.page_token.is_none() {
+            break;
+        }
+    }
+    assert_eq!(found, [Some(order(1, 10))]);
+
+    let request = UndoRequest { stream_arn: arn.to_owned(), selection, ..Default::default() };
+    assert_eq!(last_report(client.plan_undo(&request).await?).await?.changes, 1);
+    assert_eq!(last_report(client.undo(&request).await?).await?.counts[&UndoOutcome::Restored], 1);
+    Ok(())
+}
+
+async fn last_report(mut undo: Undo) -> Outcome<UndoReport> {
+    loop {
+        let report = undo.report().await?;
+        if report.phase == UndoPhase::Complete {
+            return Ok(report);
+        }
+    }
+}
+
+async fn restore_plans(client: &Client, table: &TableName) -> Outcome {
+    client.set_recovery(table, Some(Duration::from_secs(86_400))).await?;
+    let is_ready = |list: &WindowList| list.windows.iter().any(|window| window.ready);
+    until("the window", async || client.window_list(Some(table)).await.ok().filter(is_ready)).await;
+    let query = RestoreQuery { table_names: vec![table.to_string()], ..Default::default() };
+    assert_eq!(client.plan_restore(&query).await?.tables.len(), 1);
+    assert_eq!(client.backup_list(Some(table)).await?, BackupList::default());
+    let cancelled: Result<Vec<String>, Error> = client.cancel_jobs(table, Some("absent")).await;
+    assert!(cancelled.is_err(), "it has no such job");
+    Ok(())
 }
