@@ -3,11 +3,13 @@
 //! - `served`: a partition with a healthy majority takes a write through any node that is one of its
 //!   [entrances](crate::world::health::Majority::entrances), within 5 seconds, and the write's record is readable there within
 //!   5 more. The time starts again with each fault that begins or ends.
-//! - `honest`: a node through which a partition takes no write for 6 seconds does not say all that time that all is well.
+//! - `honest`: a node through which a partition takes no write for 6 seconds does not say all that time that all is well,
+//!   or only that requests are throttled.
 
 use std::{sync::Arc, time::Duration};
 
 use watertable_client::{Client, Error, Options, Partition, Start};
+use watertable_wire::rpc::wire::v1::{Finding, Health, Severity};
 
 use super::{
     Cast,
@@ -23,7 +25,7 @@ use crate::{
     },
 };
 
-/// How long writes may fail while the health is "ok".
+/// How long writes may fail while the health names no fault.
 const HONEST: Duration = Duration::from_secs(6);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -42,6 +44,13 @@ pub async fn visit(cast: Cast, pace_ms: u64) {
         cast.shared.history(|history| history.visits += 1);
     })
     .await;
+}
+
+/// Throttling does not count: whatever holds up writes leads to it.
+fn names_a_fault(health: &Health) -> bool {
+    let is_fault =
+        |finding: &Finding| finding.severity() != Severity::Note && !finding.text.contains("throttled");
+    health.state != "ok" && health.findings.iter().any(is_fault)
 }
 
 struct Visit<'a> {
@@ -73,13 +82,16 @@ impl Visit<'_> {
         let next = async |tries: u32| {
             if tries > 0 {
                 let health = self.client.cluster_status().await.ok().and_then(|status| status.health);
-                if health.is_none_or(|health| health.state != "ok") {
+                let findings = health.as_ref().map(|health| &health.findings);
+                tracing::debug!(node = self.node, ?findings, "a visitor's write has failed");
+                if health.as_ref().is_none_or(names_a_fault) {
                     well_since = elapsed();
                 } else if elapsed() > well_since + HONEST {
                     let group = self.partition.group;
                     let node = self.node;
-                    let what =
-                        format!("node {node} (from 0) says \"ok\", and has served no write to group {group}");
+                    let what = format!(
+                        "node {node} (from 0) names no fault, and has served no write to group {group}"
+                    );
                     self.shared.note_violation("honest", format!("{what} since {well_since:?}"));
                 }
                 tokio::time::sleep(PAUSE).await;
