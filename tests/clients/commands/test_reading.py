@@ -54,6 +54,7 @@ def test_the_hint_at_quotation_marks_can_be_pasted_into_a_shell(node):
         ("dated", "twin=id", "due=2026-01-02", ["--set", 'PATH="TEXT"']),
         ("overlap", "twin=id", "twin=1", []),
         ("decrement", "ok=true", "stock=stock-1", []),
+        ("difference", "ok=true", "rest=stock - sold", []),
     ],
 )
 def test_the_hint_at_quotation_marks_names_only_bare_text(node, table, valid, invalid, suggested):

@@ -58,6 +58,7 @@ fn quoted_clause(clauses: &[String]) -> Option<String> {
 }
 
 fn looks_like_text(path: &str, value: &str) -> bool {
-    let is_decrement = value.strip_prefix(path).is_some_and(|rest| rest.trim_start().starts_with('-'));
-    value.starts_with(char::is_alphabetic) && !value.contains(['(', '+', ':']) && !is_decrement
+    let is_subtraction = value.contains(" - ")
+        || value.strip_prefix(path).is_some_and(|rest| rest.trim_start().starts_with('-'));
+    value.starts_with(char::is_alphabetic) && !value.contains(['(', '+', ':']) && !is_subtraction
 }
