@@ -601,6 +601,10 @@ const _: &[Method] = &[
     Method::UNDO,
 ];
 
+const _: fn(&mut Consumption, v1::consume_request::Request) = |consumption, request| {
+    let _: &dyn Future<Output = ()> = &consumption.send(request);
+};
+
 #[tokio::test]
 async fn a_program_written_for_0_4_compiles_and_runs() -> Outcome {
     let cluster = Cluster::start(1).await;
@@ -673,7 +677,7 @@ async fn restore_plans(client: &Client, table: &TableName) -> Outcome {
     let query = RestoreQuery { table_names: vec![table.to_string()], ..Default::default() };
     assert_eq!(client.plan_restore(&query).await?.tables.len(), 1);
     assert_eq!(client.backup_list(Some(table)).await?, BackupList::default());
-    let cancelled: Result<Vec<String>, Error> = client.cancel_jobs(table, Some("absent")).await;
-    assert!(cancelled.is_err(), "it has no such job");
+    let cancelled: Result<Vec<String>, Error> = client.cancel_jobs(table, None::<&str>).await;
+    assert!(cancelled.is_err_and(|error| error.is_not_found()));
     Ok(())
 }

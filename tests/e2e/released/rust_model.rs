@@ -1,4 +1,4 @@
-//! A program that uses the value types of `model` as released in 0.2 and 0.3. Only add to it: see [`rust_client`](super::rust_client).
+//! A program that uses the value types of `model` as released from 0.2 to 0.4. Only add to it: see [`rust_client`](super::rust_client).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
