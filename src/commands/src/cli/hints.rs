@@ -26,7 +26,7 @@ pub(super) fn of(error: &Error, mut arguments: &ArgMatches) -> Option<String> {
         && !says("Two document paths")
         && let Some(clause) = quoted_clause(&texts("set"))
     {
-        return Some(format!("Text needs quotation marks: --set {}", shell_word(&clause)));
+        return Some(format!("If you mean text, it needs quotation marks: --set {}", shell_word(&clause)));
     }
     let hint = if says("Syntax error") && !says("UpdateExpression") {
         "An expression has no literals. Write them as placeholders: 'runways > :n' --value :n=2"
