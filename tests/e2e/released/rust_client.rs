@@ -617,6 +617,7 @@ async fn a_program_written_for_0_4_compiles_and_runs() -> Outcome {
     let change: RetentionChange =
         client.update_retention(&table.name, Duration::from_secs(7_200), false).await?;
     assert_eq!(change.previous_retention_ms, table.retention_ms);
+    assert_eq!(client.describe_table(&table.name).await?.retention_ms, 7_200_000);
     client.put_item(&table.name, &order(1, 10), WriteOptions::default()).await?;
     let record = first_resolved_record(&client, stream).await?;
     search_and_undo(&client, stream, &record).await?;
