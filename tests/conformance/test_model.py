@@ -80,7 +80,7 @@ COMMON = {
     "UnrecognizedClientException",
     "ValidationException",
 }
-TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[3] / "src" / name for name in ("apis/src/aws/error.rs", "core/src/access/signature.rs", "core/src/catalog/archive.rs")]
+TABLE_OF_ERRORS = [pathlib.Path(__file__).parents[2] / "src" / name for name in ("apis/src/aws/error.rs", "core/src/access/signature.rs", "core/src/catalog/archive.rs")]
 
 
 def answered_errors():
