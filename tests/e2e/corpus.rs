@@ -7,7 +7,7 @@ mod checks;
 mod files;
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(target);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/parsers/corpus").join(target);
     let files = fs::read_dir(folder).expect("the corpus is there");
     let files = files.map(|file| fs::read(file.expect("an entry").path()).expect("a file"));
     let files: Vec<_> = files.collect();

@@ -1,5 +1,5 @@
 //! The DynamoDB endpoint without an SDK: it serves the same cluster as gRPC. SDKs, and the rules of the protocol in
-//! detail, are tested in `tests/clients`.
+//! detail, are tested in `tests/conformance`.
 
 use serde_json::{Value, json};
 
