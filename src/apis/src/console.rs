@@ -10,7 +10,7 @@
 //!
 //! Every file costs a browser milliseconds, whatever its size. So the first page is one file: the style and the modules
 //! that it needs are put into `index.html` (`first`). The rest (plots, dialogs, signing, the other pages) is imported when
-//! needed, and prefetched once the first page is shown. `tests/console/run --loading` measures this.
+//! needed, and prefetched once the first page is shown. `tests/bench/console` measures this.
 //!
 //! Deliberately absent: sessions and cookies (the browser tab keeps the access key), any state of its own.
 

@@ -36,9 +36,8 @@
 //! fjall is the default: it writes much faster than sled, takes less disk, stays fast when the data outgrow the cache,
 //! and has views of its own (figures: `docs/performance.md`). The log makes commits durable, so fjall's journal and
 //! memtable would only cost CPU time, and hold no items: commits collect in our own memory and become tables (`rounds`).
-//! The price: up to 128 MiB of memory under heavy writes, gets and pages from memory that cost more than sled's, and
-//! after a crash the log replays what was in memory. sled stays for the catalog (small, read-mostly, one file) and for
-//! users who read far more than they write.
+//! The price: up to 128 MiB of memory under heavy writes, and after a crash the log replays what was in memory. sled stays
+//! for the catalog (small, read-mostly, one file) and for the data directories that already use it.
 //!
 //! # With encryption: redb
 //! fjall has no place to encrypt its blocks. Its fork `coordinode-lsm-tree` has, but that is a tree without fjall's

@@ -43,6 +43,7 @@ pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
 const LARGE_BODIES_MAX: usize = REQUEST_MEMORY_MAX / 8 * 7;
 /// Each undo takes up to about 100 MB.
 const UNDOS_MAX: usize = 4;
+/// A body of up to this size may use the last eighth of the memory budget (`LARGE_BODIES_MAX`).
 const SMALL_BODY_BYTES: usize = 8 * 1024;
 
 /// Reads and writes of items in flight on a node: enough to fill two entries of the log.

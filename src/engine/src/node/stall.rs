@@ -1,6 +1,13 @@
 //! Finds out whether this node's disk is *stalled*: it hangs, or is so slow that other nodes should take over.
 //!
 //! It counts checks, not time: a process that was paused, or is short of processors, has no slow disk.
+//!
+//! By default there are four checks a second. The disk is then stalled in each of these cases:
+//! - For 2 s, every write to the log has taken longer than 0.5 to 0.75 s, not counting its wait for earlier writes.
+//! - A flush of fjall has made no progress for 5 s.
+//! - The item store has been behind for 30 s: 96 MiB of items wait for a flush of fjall or redb.
+//!
+//! The stall ends after 5 s without a late write.
 
 use std::time::Duration;
 

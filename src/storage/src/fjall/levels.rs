@@ -131,6 +131,12 @@ impl Levels {
 
     /// Whether the store is mostly blobs, and an eighth of them may be deleted, or replaced. That shows only
     /// when levels are merged, and fjall does that by the number and size of their tables, in which a blob hardly counts.
+    ///
+    /// Any one of these signs is enough:
+    /// - The middle levels point to blobs that are more than 1/8 of the store.
+    /// - Deletions are more than 1/8 of all keys. With at most 64 MiB of tables, 1/8 of the number of blobs is enough.
+    /// - New small values, each of which may have replaced a blob, are more than 1/8 of all keys. With more than 64 MiB of
+    ///   tables, the upper tables must also be 1/32 of those bytes, so that the merge is worth its cost.
     pub(crate) fn may_hide_blob_garbage(&self) -> Result<bool> {
         if self.blob_bytes() <= self.size_bytes() / 2 {
             return Ok(false);

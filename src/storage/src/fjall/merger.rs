@@ -31,7 +31,8 @@ use crate::{Error, Reclaimed, Trouble, batch::SCALE, space::FreeBytes};
 /// Tables not yet merged into the tree's levels. Every read looks into all of them, so beyond this number the next
 /// round waits for merging.
 const UNMERGED_TABLES_MAX: usize = 12;
-/// The same while all tables are merged to collect blobs, which takes long in a large store.
+/// The same limit while all tables are merged to collect blobs, which takes long in a large store. Writes continue for
+/// about 4 GiB during such a merge, and then wait for it.
 const COLLECTING_TABLES_MAX: usize = 64;
 /// Target size of a table.
 const TABLE_BYTES: u64 = 32 * 1024 * 1024 / SCALE as u64;
@@ -131,6 +132,8 @@ impl Merger {
     }
 
     /// Has the newest tables merged into the levels below, as far down as this much garbage is worth.
+    ///
+    /// Nothing is merged until the garbage reaches 12 MiB, or 1/32 of the tables' size if that is less.
     pub(crate) fn reclaim(&self, garbage_bytes: u64) -> Reclaimed {
         let (levels, free_bytes) = (self.shared.levels.get(), self.shared.free_bytes.get());
         let mut state = self.shared.state();
@@ -243,6 +246,8 @@ impl Shared {
     }
 
     /// Merges each level into the next, from the top. Returns whether nothing has failed.
+    ///
+    /// Stops before a merge that would rewrite both more than 384 MiB and more than 32 times the garbage.
     fn reclaim(&self, garbage_bytes: u64) -> bool {
         let (mut upper, mut merged) = (0, Ok(()));
         while upper < LAST_LEVEL && merged.is_ok() {
@@ -281,6 +286,9 @@ impl Shared {
     }
 
     /// Moves live values out of the blob files that they share with removed ones, until that has freed as much as was removed.
+    ///
+    /// Takes the files that are at least 1/8 garbage. Does nothing if the tables are 32 times as large as the space to be
+    /// freed, because it has to rewrite all tables.
     fn reclaim_blobs(&self, mut garbage_bytes: u64) -> Result<(), Failure> {
         loop {
             let levels = self.levels.get();
@@ -327,6 +335,7 @@ impl Shared {
         }
     }
 
+    /// Whether unmerged levels may hide much garbage in blob files, or half of the store is known to be such garbage.
     fn is_worth_collecting(&self, garbage_bytes: u64) -> bool {
         let levels = self.levels.get();
         // The ordinary merges report a table that cannot be read.

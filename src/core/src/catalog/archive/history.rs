@@ -204,7 +204,17 @@ impl History {
         BASE_SPACING_MS.min(self.kept_ms() / 2)
     }
 
-    /// Whether a partition should get a new base: to shorten restores, or so that old changes can be deleted at all.
+    /// Whether a partition should get a new base. A base shortens restores, and lets older chunks be deleted.
+    ///
+    /// A partition in which the history began always needs a first base. Otherwise, while the partition's log is open and the
+    /// history keeps changes at all, a base is due in any of these cases:
+    ///
+    /// - The chunks since the last base are larger than both the items and `BASE_LOG_BYTES_MIN`.
+    /// - The last base is older than a day or half the period, whichever is shorter, and the chunks since then are more than
+    ///   half the size of the items. The child of a split gets its first base at that age, whatever the size of its chunks.
+    /// - The last base is older than the period plus a tenth, and the partition has changed since.
+    ///
+    /// The period is `Self::kept_ms`.
     pub fn is_base_due(&self, progress: &Progress, born_ms: u64) -> bool {
         let Progress { log, bases, .. } = progress;
         let (since_ms, bytes) = bases.last().map_or((born_ms, 0), |base| (base.from_ms, base.log_bytes));

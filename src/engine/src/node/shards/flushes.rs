@@ -100,6 +100,8 @@ impl Flushes {
     /// The least wait of a cut: without end during the pause after a forced flush, and otherwise none. A store that cannot merge
     /// takes only so many flushes, which are needed for deleting tables. So the pause grows with the trouble: a day of it has
     /// about 50 flushes, and a year 80.
+    ///
+    /// While merges fail, forced flushes are spaced by a fifth of the time since the first failure.
     fn pause(&mut self, is_troubled: bool) -> Duration {
         self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or_else(Instant::now));
         match self.troubled_since.zip(self.forced_at) {
@@ -150,7 +152,11 @@ fn cut_limit(state: &PartitionState) -> Option<u64> {
     state.cut_index().min(state.applied.map(|applied| applied.index))
 }
 
-/// How long a cut may wait.
+/// How long a cut may wait for a flush before it forces one.
+///
+/// Usually that is the store's flush delay (30 minutes; none with sled), or half the stream's retention if that is less.
+/// A cut does not wait if a stream may have been discarded. It waits only for `pause` on a full disk, for a deleted table
+/// or a split partition, for the first cut of an encrypted log, and while the cluster has nodes of 0.3 or earlier.
 fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) -> Duration {
     let state = cut.replica.state.borrow().clone();
     let shards = |state: &PartitionState| (state.newest_stream_ms, state.shards.len());
