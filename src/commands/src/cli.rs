@@ -1,10 +1,23 @@
 //! The commands: what people at a terminal and scripts can do.
 //!
-//! All commands except `serve`, `demo`, `proxy` and `recover` work through `client`, so anyone could write them: they know
-//! nothing that the API does not offer. Each file has one command group, with its arguments and its code.
+//! Each file has one command group, with its arguments and its code. Most commands use only the public APIs, so anyone could
+//! write them: `apply` and `follow` speak AWS's protocols through `sdk`, and the others speak gRPC through `client`. The
+//! exceptions run a node (`serve`, `demo`, `backup drill`, and the rehearsal of `apply`), forward connections (`proxy`), or
+//! read a data directory or an archive directly (`recover`, `key --data`, `backup verify`).
 //!
-//! Deliberately absent: configuration files for the client. Only commands that destroy much ask first, unless `--yes` is
-//! given: `table delete` and `stream discard`.
+//! Commands that destroy much data need a confirmation, which `--yes` gives in advance:
+//!
+//! | Command | Without `--yes` |
+//! |---|---|
+//! | `table delete`, `backup delete`, `backup disable`, `backup reset` | Asks if standard input is a terminal |
+//! | `stream discard` | Always asks |
+//! | `stream retention` | Asks if the change trims records, or may trim some |
+//! | `recover`, `undo` | Only prints what it would do |
+//!
+//! A prompt says what is destroyed, what is kept, and whether the step can be undone. A destructive command that does not ask
+//! says the same in its help.
+//!
+//! Deliberately absent: configuration files for the client.
 //!
 //! Decision: items are plain JSON by default, because that is what people have and can read. It cannot express
 //! everything DynamoDB has (binary, sets), so commands for items also have `--dynamodb-json`.

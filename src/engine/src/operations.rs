@@ -8,7 +8,11 @@
 //! - Nothing here decides semantics: `partition` defines what a write means, `node` where it goes.
 //! - Items are not decoded on their way out: an API splices the stored bytes into its response.
 //!
-//! Deliberately absent: state, and retries (the router repeats what is safe; the client decides about the rest).
+//! An operation keeps no state between calls. Most operations do not retry either: the router repeats what is safe to
+//! repeat, and the client decides about the rest. There are two exceptions, and each runs in a task of its own:
+//!
+//! - `coordinator` retries a transaction that finds an item locked.
+//! - `undo` keeps a ledger of the selected items during its call, and retries steps that fail temporarily.
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // each match that matters must handle a new variant
 #![allow(missing_docs, reason = "members that are what their names say need no sentence")]

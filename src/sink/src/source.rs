@@ -41,8 +41,9 @@ pub(crate) async fn describe(
 /// The error for progress that does not fit the table.
 pub(crate) fn diverged(table: &TableName) -> Error {
     Error::Stopped(format!(
-        "the destination has followed another table {table}: of another cluster, or from before a deletion or a recovery. It \
-         may have items that this one lacks. --copy-again begins anew"
+        "the destination was filled from a different table named {table}: a table of another cluster, or this table before \
+         it was deleted or recovered. The destination may have the only copy of some items, so save those first. Then \
+         start the sink with --copy-again, which copies the table again and deletes a mirror's other items"
     ))
 }
 

@@ -77,7 +77,10 @@ enum Command {
         #[command(flatten)]
         rights: Rights,
     },
-    /// Give an access key a new secret; the present one stays valid for a while.
+    /// Give an access key a new secret, and print it.
+    ///
+    /// The old secret stays valid for --overlap, and is rejected from then on. The key keeps its id and its policy. A
+    /// rotation cannot be undone, and the new secret cannot be shown again.
     #[command(after_help = "Example:\n  watertable key rotate shop --overlap 10m")]
     Rotate {
         /// The id or name of the access key.
@@ -101,9 +104,13 @@ enum Command {
         /// The id or name of the access key.
         key: String,
     },
-    /// Delete an access key; requests signed with it are rejected from then on.
+    /// Permanently delete an access key, without asking for confirmation.
     ///
-    /// Without any key, each node serves its own machine again, and no other.
+    /// Requests signed with the key are rejected from then on, and its subscriptions and consumer members are disconnected.
+    /// Tables and triggers that were created with the key are kept. This cannot be undone: to block a key only for a while,
+    /// use `key disable`.
+    ///
+    /// Once the last key is deleted, each node accepts every client on its own machine, and refuses all other clients.
     #[command(after_help = "Example:\n  watertable key delete shop")]
     Delete {
         /// The id or name of the access key.
@@ -181,7 +188,9 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         Command::Delete { key } => {
             if client.list_access_keys().await.is_ok_and(|keys| keys.len() == 1) {
                 eprintln!(
-                    "warning: without its last key, each node serves everyone on its own machine, also through a proxy there"
+                    "warning: once the last access key is deleted, each node accepts every client on its own machine, \
+                     including clients of a proxy there, and refuses all others. To require a key again, run \
+                     `watertable key create` on a node's machine"
                 );
             }
             (key, None, "deleted")

@@ -37,7 +37,10 @@ const ATTEMPTS_MAX: u32 = 10;
   watertable apply template.yaml --parameter Stage=dev --function Mailer=http://localhost:9001
   watertable apply cdk.out/Shop.template.json --function-endpoint http://localhost:3001
 
-It never deletes or replaces a table, and changes nothing if the template has a fault.")]
+The command never deletes or replaces a table, and changes nothing if the template has an error.
+It deletes the global indexes and triggers that this template created earlier and no longer lists.
+If the template says so, it also replaces a stream, turns on time to live, or turns off point-in-time recovery.
+It does not ask for confirmation, and applying the old template again does not bring back a trigger's position, expired items or recovery history. Check with --dry-run first.")]
 pub(super) struct Arguments {
     /// A template of CloudFormation or SAM, in YAML or JSON.
     file: PathBuf,
@@ -66,9 +69,11 @@ pub(super) struct Values {
     /// STACK-ID, and otherwise by their id.
     #[arg(long, value_name = "NAME")]
     stack: Option<String>,
-    /// Let this template own the tables and triggers in it, even if something else created them.
+    /// Make this template the owner of the tables and triggers that it lists, even if something else created them.
     ///
-    /// It then deletes the global indexes of these tables that it lacks, and the triggers that it may have made earlier.
+    /// The command then deletes every global index of these tables that the template does not list. It also deletes unlisted
+    /// triggers that this template may have created earlier. If the template changes a stream's view type, the stream is
+    /// replaced even though other triggers read it. Tables are never deleted. Check with --dry-run first.
     #[arg(long)]
     adopt: bool,
     /// Which triggers are made, and where they start.

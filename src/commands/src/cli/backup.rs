@@ -34,7 +34,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:
-  watertable backup enable orders       from now on, it can be restored to any moment
+  watertable backup enable orders       turn on point-in-time recovery
   watertable backup create orders       a backup that is kept until it is deleted
   watertable backup list")]
 pub(super) enum Command {
@@ -58,12 +58,15 @@ pub(super) enum Command {
         /// Its name, its id or its ARN.
         backup: String,
     },
-    /// Delete a backup. That of a deleted table takes the table's window with it.
+    /// Permanently delete a backup.
+    ///
+    /// The table and its other backups are kept. If the backup is `TABLE$DeletedTableBackup`, which was made when its table
+    /// was deleted, that table's point-in-time recovery window is deleted, too. This cannot be undone.
     #[command(after_help = "Example:\n  watertable backup delete before-migration")]
     Delete {
         /// Its name, its id or its ARN.
         backup: String,
-        /// Do not ask.
+        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
         #[arg(long)]
         yes: bool,
     },
@@ -74,16 +77,19 @@ pub(super) enum Command {
     Enable {
         /// The table.
         table: TableName,
-        /// How far it reaches back, up to 35d.
+        /// How far back the table can be restored, up to 35d. Shortening the period permanently deletes the older history.
         #[arg(long, value_parser = parse_duration, default_value = "35d", value_name = "DURATION")]
         period: Duration,
     },
-    /// Turn a table's point-in-time recovery off, and forget its window. Backups stay.
+    /// Turn a table's point-in-time recovery off, and delete the history that it has recorded.
+    ///
+    /// The table and its backups are kept. This cannot be undone: after `backup enable`, the table can be restored only to
+    /// times from then on.
     #[command(after_help = "Example:\n  watertable backup disable orders")]
     Disable {
         /// The table.
         table: TableName,
-        /// Do not ask.
+        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
         #[arg(long)]
         yes: bool,
     },
@@ -91,19 +97,26 @@ pub(super) enum Command {
     Verify(Box<verify::Arguments>),
     /// Rehearse a restore into a temporary node, without a cluster, and report each table.
     Drill(Box<drill::Arguments>),
-    /// Give up the exports of a table and the import into it, or one of them.
+    /// Cancel the running exports of a table and the import into it, or one of these jobs.
+    ///
+    /// Cancelling an import deletes the unfinished table; the imported files are kept. Cancelling an export does not change
+    /// the table. A cancelled job cannot be resumed: start a new one. The command does not ask for confirmation.
     #[command(after_help = "Example:\n  watertable backup cancel orders")]
     Cancel {
         /// The table, or the ARN of an export or an import.
         job: String,
     },
-    /// Begin a new folder in the archive, as when the cluster has got another store.
+    /// Start the archive again in a new folder, for example after switching to an empty object store.
     ///
-    /// Nothing is deleted. What the old folder has counts as another cluster's: it can be restored, and no longer expires.
-    /// Streams that reach back go on reading from it.
+    /// Every table with point-in-time recovery is copied to the new folder in full. Restores, imports and exports that are
+    /// running fail, and their unfinished tables are deleted. Unfinished backups are dropped. A reset cannot be undone.
+    ///
+    /// Nothing is deleted from the object store. If the store has the old folder, its backups and recovery windows can still
+    /// be restored, and streams still read their older records from it. The old folder is treated like another cluster's:
+    /// it no longer expires, so delete it yourself once you do not need it.
     #[command(after_help = "Example:\n  watertable backup reset")]
     Reset {
-        /// Do not ask.
+        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
         #[arg(long)]
         yes: bool,
     },
@@ -114,6 +127,24 @@ fn ask(yes: bool, question: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Negative("nothing was changed; use --yes to skip the question".to_owned()))
+}
+
+/// The prompt of `backup delete`.
+fn deletion_question(backup: &Backup) -> String {
+    let Backup { backup_name, table_name, .. } = backup;
+    let created = format_rfc3339(backup.created_ms);
+    // Only the backup that is made when a table is deleted expires.
+    let consequence = if backup.expires_ms.is_some() {
+        "It also deletes the point-in-time recovery window of that deleted table.\n\
+         Afterwards the table can be restored only from another backup, if it has one."
+    } else {
+        "The table and its other backups are not affected."
+    };
+    format!(
+        "This deletes backup {backup_name} of table {table_name}, made at {created}.\n\
+         {consequence}\n\
+         This cannot be undone."
+    )
 }
 
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
@@ -130,8 +161,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         ),
         Command::Describe { backup } => show(output, &find(&client, &backup).await?),
         Command::Delete { backup, yes } => {
-            let Backup { backup_arn, backup_name, .. } = find(&client, &backup).await?;
-            ask(yes, &format!("Backup {backup_name} will be deleted."))?;
+            let backup = find(&client, &backup).await?;
+            ask(yes, &deletion_question(&backup))?;
+            let Backup { backup_arn, backup_name, .. } = backup;
             client.delete_backup(&backup_arn).await?;
             output.print(
                 json!({ "backupArn": backup_arn, "deleted": true }),
@@ -147,7 +179,13 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             output.print(window_json(&window), &line)
         }
         Command::Disable { table, yes } => {
-            ask(yes, &format!("Table {table} can then no longer be restored to the moments until now."))?;
+            let question = format!(
+                "This turns off point-in-time recovery of table {table}, and deletes the history that it has recorded.\n\
+                 The table and its backups are kept.\n\
+                 This cannot be undone: if you turn recovery on again, the table can be restored only to times from \
+                 then on."
+            );
+            ask(yes, &question)?;
             client.set_recovery(&table, None).await?;
             let document = json!({ "tableName": table.as_str(), "enabled": false });
             output.print(document, &format!("table {table} has no point-in-time recovery"))
@@ -156,9 +194,16 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Drill(arguments) => drill::run(output, *arguments).await,
         Command::Cancel { job } => cancel(output, &client, &job).await,
         Command::Reset { yes } => {
-            ask(yes, "All tables with point-in-time recovery will be copied to the archive anew.")?;
+            let question = "This starts a new folder in the archive, and copies every table with point-in-time recovery \
+                 to it in full.\n\
+                 Restores, imports and exports that are running fail, and their unfinished tables are deleted. \
+                 Unfinished backups are dropped.\n\
+                 Nothing is deleted from the object store: if it has the old folder, that folder's backups can still be \
+                 restored, and no longer expire.\n\
+                 A reset cannot be undone.";
+            ask(yes, question)?;
             client.reset_archive().await?;
-            output.print(json!({ "reset": true }), "the archive has begun anew")
+            output.print(json!({ "reset": true }), "the archive continues in a new folder")
         }
     }
 }

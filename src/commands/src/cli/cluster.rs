@@ -44,14 +44,18 @@ pub(super) enum Command {
         #[arg(value_parser = ["on", "off"])]
         setting: Option<String>,
     },
-    /// Remove a node, alive or lost, from the cluster for good.
+    /// Permanently remove a running or lost node from the cluster, without asking for confirmation.
     ///
-    /// Its replicas move to other nodes. Refused if the cluster or a partition could not accept writes without it.
+    /// No items are lost: the node's replicas are first rebuilt on other nodes. Then the node stops, if it is running. The
+    /// command is refused if the cluster or a partition could not accept writes without the node.
+    ///
+    /// A removed node cannot rejoin with its data directory. To use the machine again, start a new node there with --join
+    /// and an empty data directory.
     #[command(after_help = "Example:\n  watertable cluster remove 3")]
     Remove {
         /// The id of the node, as `cluster status` shows it.
         node: u64,
-        /// How long to wait for the removal; it continues after that.
+        /// How long to wait for the removal. The cluster continues the removal after this time.
         #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, default_value = "10m")]
         wait: Duration,
     },
@@ -67,7 +71,8 @@ pub(super) enum Command {
     },
     /// Replace the secret and the certificates by which nodes authenticate to each other, while they serve.
     ///
-    /// Ends the validity of all tokens. Needs TLS, and all nodes to take part.
+    /// All join tokens become invalid for good; `cluster invite` prints a new one. Access keys stay valid. The cluster must
+    /// use TLS, and the rotation finishes only when all nodes have taken part.
     #[command(after_help = "Example:\n  watertable cluster rotate")]
     Rotate {
         /// How long to wait for the rotation; it continues after that.

@@ -49,7 +49,11 @@ pub(super) enum Command {
         /// The name of the consumer.
         name: String,
     },
-    /// Move a consumer that has no members, back or forward.
+    /// Move a consumer back or forward in its stream. Stop its members first.
+    ///
+    /// Moving back delivers records a second time. Moving forward skips records, so the members do not get them. No record
+    /// is deleted. To be able to return, first save the position that `consumer describe` shows: --to accepts that position
+    /// while the stream still has its records. The command does not ask for confirmation.
     #[command(after_help = "Example:\n  watertable consumer rewind airports search-index --to 5m")]
     Rewind {
         /// The table of the consumer.
@@ -60,7 +64,10 @@ pub(super) enum Command {
         #[arg(long, value_parser = parse_from)]
         to: From,
     },
-    /// Delete a consumer and its position.
+    /// Delete a consumer and its position, without asking for confirmation.
+    ///
+    /// The consumer's members are disconnected. The table and its stream are kept. This cannot be undone: a new consumer of
+    /// the same name starts at its own --from.
     #[command(after_help = "Example:\n  watertable consumer delete airports search-index")]
     Delete {
         /// The table of the consumer.

@@ -70,7 +70,12 @@ enum Command {
         #[arg(long)]
         rate: Option<NonZero<u32>>,
     },
-    /// Prove that the copy has all changes, end all followers, and make it writable. Stop the source's writers first.
+    /// Check that the copy has all changes, stop following, and make the copy writable. Stop the source's writers first.
+    ///
+    /// The command stops all followers of the copy and deletes their progress, so later changes of the source never reach
+    /// the copy. The source is not changed. If the check fails, the copy stays read-only.
+    ///
+    /// A promotion cannot be undone: to follow the source again, make a new copy. The command does not ask for confirmation.
     #[command(
         after_help = "Examples:\n  watertable follow promote orders --dry-run\n  watertable follow promote orders"
     )]

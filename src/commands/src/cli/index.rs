@@ -36,7 +36,10 @@ pub(super) enum Command {
         #[arg(value_parser = parse_global, value_name = "NAME=KEY[,SORT][/ATTRIBUTES]")]
         index: Index,
     },
-    /// Delete a global index.
+    /// Delete a global index, without asking for confirmation.
+    ///
+    /// Queries and scans of the index fail from then on. The table's items are kept. To get the index back, add it again
+    /// with `table index add`, which rebuilds it from the items.
     #[command(after_help = "Example:\n  watertable table index delete orders by-customer")]
     Delete {
         /// The name of the table.

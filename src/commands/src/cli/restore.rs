@@ -26,13 +26,14 @@ const LATEST: u64 = u64::MAX;
   watertable restore orders payments --suffix _old --time 2026-05-01T09:30:00Z    transactions stay whole
   watertable restore --backup before-migration --to orders2
   watertable restore --all                    into a new cluster: all tables, with their settings
-  watertable restore --all --dry-run          which cluster, which tables, and which moment
+  watertable restore --all --dry-run          show the cluster, the tables and the point in time
 
-A restore makes a new table, and changes no other. It goes on if this command is interrupted. If several clusters have such
-tables, it lists them and restores nothing.")]
+A restore creates a new table, and never overwrites or changes an existing one. To take a restore back, delete the new table.
+The cluster continues the restore if this command is interrupted.
+If the archive has matching tables of several clusters, the command lists them and restores nothing: choose with --from.")]
 #[command(group = clap::ArgGroup::new("source").required(true))]
 pub(super) struct Arguments {
-    /// The tables, by the names that they have or had. All are restored to the same moment.
+    /// The tables, by the names that they have or had. All are restored to the same point in time.
     #[arg(group = "source")]
     tables: Vec<TableName>,
     /// Restore a backup, given by its name, its id or its ARN.
@@ -41,10 +42,11 @@ pub(super) struct Arguments {
     /// Restore all tables that have point-in-time recovery, with their settings.
     #[arg(long, group = "source", conflicts_with = "to")]
     all: bool,
-    /// Give up the restore or the import into this table, and remove it.
+    /// Cancel the restore or import into this table, and delete the unfinished table. Its source is kept, so you can start
+    /// again.
     #[arg(long, group = "source", value_name = "TABLE", conflicts_with_all = ["time", "from", "to", "suffix", "window", "dry_run"])]
     cancel: Option<TableName>,
-    /// The moment, as 2026-05-01T09:30:00Z [default: the latest].
+    /// The point in time to restore to, like 2026-05-01T09:30:00Z [default: the latest].
     #[arg(long, value_parser = parse_time)]
     time: Option<u64>,
     /// The name of the new table [default: the former name].
@@ -56,13 +58,14 @@ pub(super) struct Arguments {
     /// The id of the cluster that the tables come from, or one of its folders as `backup list` names it.
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
-    /// The table's window, by its id in `backup list --output json`. It is tried even if it has a flaw.
+    /// The recovery window to restore from, by its id in `backup list --output json`. The restore is attempted even if the
+    /// window is reported as damaged.
     #[arg(long, value_name = "ID", conflicts_with = "all")]
     window: Option<String>,
     /// Also restore the stream, time to live, tags, policies and point-in-time recovery.
     #[arg(long)]
     with_settings: bool,
-    /// Only say what would be restored.
+    /// Show what would be restored, and change nothing.
     #[arg(long)]
     dry_run: bool,
 }

@@ -17,13 +17,13 @@ use super::{
 pub(super) struct Arguments {
     /// The name of the table.
     table: TableName,
-    /// How long to keep its records, 1s to 35d; more than 24h are served from the archive.
+    /// How long to keep stream records, 1s to 35d; records older than 24h are served from the archive.
     #[arg(value_parser = time::parse_duration, value_name = "DURATION")]
     retention: Duration,
-    /// Only say what would be trimmed.
+    /// Show which records would be trimmed, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation, even if records are trimmed.
     #[arg(long)]
     yes: bool,
 }
@@ -54,7 +54,7 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
     }
     let exception = (change.existing_retention_ms < retention_ms).then(|| {
         format!(
-            " Those that exist now may be trimmed after {}: the archive gets only later ones.",
+            " Existing records may still be trimmed after {}, because only new records are copied to the archive.",
             time::format_ms(change.existing_retention_ms)
         )
     });
@@ -85,17 +85,25 @@ fn losses(change: &RetentionChange) -> String {
     let mut lines = Vec::new();
     match change.trimmed_from_ms.zip(change.trimmed_until_ms) {
         Some((from_ms, until_ms)) => lines.push(format!(
-            "This trims the records from {} to {}.",
+            "This trims the records from {} to {}: they are permanently deleted from the stream.",
             time::format_rfc3339(from_ms),
             time::format_rfc3339(until_ms)
         )),
         None if change.complete => lines.push("This trims no record now.".to_owned()),
         None => {}
     }
-    lines.extend(change.consumers.iter().map(|name| format!("Consumer {name} has not read all of them.")));
-    lines.extend(change.trigger_ids.iter().map(|id| format!("Trigger {id} has not delivered all of them.")));
+    for name in &change.consumers {
+        lines.push(format!("Consumer {name} has not read some of these records, and may never get them."));
+    }
+    for id in &change.trigger_ids {
+        lines.push(format!("Trigger {id} has not delivered some of these records, and may never do so."));
+    }
     if !change.complete {
-        lines.push("Some shards did not respond: it is unknown what this trims in them.".to_owned());
+        lines.push("Some shards did not respond, so records not listed here may be trimmed.".to_owned());
+    }
+    if change.trimmed_from_ms.is_some() || !change.complete {
+        lines.push("The table's items and newer records are kept.".to_owned());
+        lines.push("Raising the retention again does not bring trimmed records back.".to_owned());
     }
     lines.join("\n")
 }

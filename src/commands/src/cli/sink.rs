@@ -53,7 +53,12 @@ pub(super) struct Arguments {
     /// Keep what the destination refuses in this table, and go on. It is created if it does not exist.
     #[arg(long, value_name = "table:NAME")]
     on_failure: Option<String>,
-    /// Begin anew: after a change of --filter, --column or --format, or to repair a mirror.
+    /// Discard the saved progress and copy all given tables again: after a change of --filter, --column or --format, or to
+    /// repair a mirror. Stop the running sink first.
+    ///
+    /// In PostgreSQL and OpenSearch, this overwrites the mirror, and deletes the items that the table no longer has. With
+    /// NATS, changes that were not sent yet are skipped, and existing messages are kept. The source tables are not changed.
+    /// This cannot be undone, and the command does not ask for confirmation.
     #[arg(long)]
     copy_again: bool,
     /// End once the destination has all writes from before this command.
@@ -284,9 +289,11 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
         }
         let at_least = if is_cut_short { "at least " } else { "" };
         let hint = if is_behind {
-            "no sink runs. If one does not level it, look into the failure table, or give --copy-again"
+            "the mirror is behind, and no sink is updating it. Start the sink and let it catch up. If items still differ, \
+             look for them in the --on-failure table, or restart the sink with --copy-again to overwrite the mirror"
         } else {
-            "unless they are in the failure table, stop the sink, and start it with --copy-again"
+            "look for these items in the --on-failure table. If they are not there, restart the sink with --copy-again to \
+             overwrite the mirror"
         };
         let complaint =
             format!("the mirror of {table} differs in {at_least}{} of its items: {hint}", differences.len());

@@ -27,7 +27,11 @@ pub(super) enum Command {
         #[arg(long, value_parser = parse_view, default_value = "NEW_AND_OLD_IMAGES")]
         view: StreamViewType,
     },
-    /// Turn the stream of a table off; its records stay readable for the retention time.
+    /// Turn the stream of a table off, without asking for confirmation.
+    ///
+    /// Later changes are not recorded, so triggers and consumers never get them, and `undo` cannot be used. The table's
+    /// items are kept, and existing records stay readable until their retention ends. `stream enable` starts a new stream
+    /// with a new ARN, which lacks the changes made while the stream was off.
     #[command(after_help = "Example:\n  watertable stream disable airports")]
     Disable {
         /// The name of the table.
@@ -35,7 +39,9 @@ pub(super) enum Command {
     },
     /// Change how long the records of a table are kept.
     ///
-    /// If a shorter retention trims records, this says which, and who has not read them, and asks first.
+    /// A shorter retention permanently deletes (trims) the records that are older. In that case the command first shows
+    /// their time range and the consumers and triggers that have not read them, and asks for confirmation. The table's
+    /// items are kept. Raising the retention again does not bring trimmed records back.
     #[command(after_help = "Examples:
   watertable stream retention airports 7d
   watertable stream retention airports 1h --dry-run")]
@@ -52,9 +58,11 @@ pub(super) enum Command {
         /// List only the streams of this table.
         table: Option<TableName>,
     },
-    /// Discard the records of streams that are off, before their retention time ends.
+    /// Permanently delete the records of streams that are off, before their retention ends.
     ///
-    /// This includes the streams of a deleted table.
+    /// This includes the streams of a deleted table. Triggers, consumers and other readers never get the records that they
+    /// have not read yet. The table's items, its backups and a stream that is on are kept. This cannot be undone, so the
+    /// command lists the streams and asks for confirmation.
     #[command(after_help = "Example:\n  watertable stream discard airports --yes")]
     Discard {
         /// The name of the table, or the ARN of one stream.
@@ -130,11 +138,13 @@ async fn list(global: &Global, client: &Client, table: Option<TableName>) -> Res
 async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Result<(), Error> {
     let arns = if table.starts_with("arn:") { vec![table.to_owned()] } else { off(client, table).await? };
     let what = arns.join("\n");
-    if !yes
-        && !confirm(&format!(
-            "{what}\nThe records of these streams are lost to everybody who has not read them."
-        ))?
-    {
+    let question = format!(
+        "This deletes all records of these streams:\n\
+         {what}\n\
+         Triggers, consumers and other readers never get the records that they have not read yet.\n\
+         The table's items and backups are kept. This cannot be undone."
+    );
+    if !yes && !confirm(&question)? {
         return Err(Error::Negative("nothing was discarded; use --yes to skip the question".to_owned()));
     }
     for arn in &arns {
@@ -143,7 +153,7 @@ async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Re
     match global.output {
         Output::Json => Ok(print_json(&json!({ "streamArns": arns, "discarded": true }))?),
         Output::Table => Ok(print_lines(&format!(
-            "{what}\nThe records are given up: their disk space returns in a minute or two."
+            "{what}\nThe records are discarded. Their disk space is freed in a minute or two."
         ))?),
     }
 }

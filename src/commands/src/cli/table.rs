@@ -44,19 +44,21 @@ pub(super) enum Command {
     /// Add and delete the indexes of a table.
     #[command(subcommand, after_help = "Example:\n  watertable table index add orders by-day=day:S")]
     Index(index::Command),
-    /// Delete items at a time that they contain, or no longer.
+    /// Turn time to live on or off: items are deleted at the expiry time in one of their attributes.
     ///
-    /// An item is deleted within seconds of its time. Items without the attribute stay.
+    /// An item is deleted within seconds of its expiry time. This includes existing items whose time has already passed,
+    /// unless that was more than five years ago. Items without the attribute are kept. Turning time to live off does not
+    /// bring deleted items back.
     #[command(
         after_help = "Examples:\n  watertable table ttl sessions expires\n  watertable table ttl sessions --off"
     )]
     Ttl {
         /// The name of the table.
         table: TableName,
-        /// The attribute with the time, a number: seconds since 1970.
+        /// The attribute that holds the expiry time, as a number of seconds since 1970.
         #[arg(required_unless_present = "off")]
         attribute: Option<AttributeName>,
-        /// Items no longer expire.
+        /// Turn time to live off, so that items no longer expire.
         #[arg(long, conflicts_with = "attribute")]
         off: bool,
     },
@@ -73,12 +75,15 @@ pub(super) enum Command {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
         partitions: Option<u32>,
     },
-    /// Delete a table with all its items and wait until it is gone.
+    /// Delete a table with all its items and indexes, and wait until it is gone.
+    ///
+    /// The table's backups are kept, and its stream records stay readable until their retention ends. The deletion cannot
+    /// be undone. `watertable restore` can bring the items back only if the table has a backup or point-in-time recovery.
     #[command(after_help = "Example:\n  watertable table delete airports")]
     Delete {
         /// The name of the table.
         table: TableName,
-        /// Do not ask for confirmation. Without a terminal, nothing is asked.
+        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
         #[arg(long, short)]
         yes: bool,
     },
@@ -173,7 +178,13 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         }
         Command::Delete { table, yes } => {
             let asks = !yes && io::stdin().is_terminal();
-            if asks && !confirm(&format!("Table {table} and all its items will be deleted."))? {
+            let question = format!(
+                "This deletes table {table} with all its items and indexes.\n\
+                 Its backups are kept, and its stream records stay readable until their retention ends.\n\
+                 This cannot be undone. `watertable restore` can bring the items back only if the table has a backup \
+                 or point-in-time recovery: check with `watertable backup list {table}`."
+            );
+            if asks && !confirm(&question)? {
                 return Err(Error::Negative(
                     "nothing was deleted; use --yes to skip the question".to_owned(),
                 ));

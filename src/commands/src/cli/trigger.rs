@@ -82,6 +82,10 @@ pub(super) enum Command {
     #[command(after_help = "Example:\n  watertable trigger resume mailer")]
     Resume(Chosen),
     /// Deliver again from an earlier position, or skip to a later one.
+    ///
+    /// Moving back delivers records a second time. Moving forward skips records, so the function does not get them. No
+    /// record is deleted: you can move the trigger back again while the stream still has the records. The command does not
+    /// ask for confirmation.
     #[command(after_help = "Example:\n  watertable trigger rewind mailer --to 2026-01-31T12:00:00Z")]
     Rewind {
         #[command(flatten)]
@@ -90,7 +94,7 @@ pub(super) enum Command {
         #[arg(long, value_parser = parse_start)]
         to: Start,
     },
-    /// List the records that were given up and saved in the `--on-failure` table.
+    /// List the records that could not be delivered and were saved in the `--on-failure` table.
     #[command(after_help = "Example:\n  watertable trigger failures mailer --output json")]
     Failures(Chosen),
     /// Deliver the records in the `--on-failure` table again.
@@ -110,7 +114,11 @@ pub(super) enum Command {
         #[arg(long)]
         follow: bool,
     },
-    /// Delete a trigger and its position.
+    /// Delete a trigger with its settings and its position, without asking for confirmation.
+    ///
+    /// The function is no longer called. The table, its stream and the `--on-failure` table are kept, but the trigger's
+    /// failed records can no longer be redriven. This cannot be undone: a new trigger starts at its own --from. To stop
+    /// deliveries and keep the position, use `trigger pause`.
     #[command(after_help = "Example:\n  watertable trigger delete mailer")]
     Delete(Chosen),
     /// Send the changes of a table to a local program, to develop a function.

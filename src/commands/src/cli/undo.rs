@@ -26,29 +26,42 @@ const EXAMPLE_CHARS_MAX: usize = 200;
 /// Each outcome, with its names in JSON and for people, and what it means.
 const OUTCOMES: [(UndoOutcome, &str, &str, &str); 7] = [
     (UndoOutcome::Restored, "restored", "put back", ""),
-    (UndoOutcome::Unchanged, "unchanged", "unchanged", "nothing is left to undo"),
-    (UndoOutcome::Conflict, "conflict", "conflict", "left alone: another change has followed"),
-    (UndoOutcome::Expired, "expired", "expired", "left alone: would expire again (--expired)"),
+    (UndoOutcome::Unchanged, "unchanged", "unchanged", "already as before the selected changes"),
+    (UndoOutcome::Conflict, "conflict", "conflict", "left alone: a later change is not selected"),
+    (
+        UndoOutcome::Expired,
+        "expired",
+        "expired",
+        "left alone: the time to live has passed, so the item would be deleted again (override with --expired)",
+    ),
     (
         UndoOutcome::PartialTransaction,
         "partialTransaction",
         "partial",
-        "left alone: would undo a part of a transaction (--partial-transactions)",
+        "left alone: only part of a transaction would be undone (override with --partial-transactions)",
     ),
     (
         UndoOutcome::LargeGroup,
         "largeGroup",
         "large group",
-        "left alone: transactions tie more items together than one can put back (--partial-transactions)",
+        "left alone: transactions link too many items to put back atomically (override with --partial-transactions)",
     ),
-    (UndoOutcome::Refused, "refused", "refused", "left alone: does not fit an index or a limit of the table"),
+    (
+        UndoOutcome::Refused,
+        "refused",
+        "refused",
+        "left alone: the earlier version does not fit an index or a limit of the table",
+    ),
 ];
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  watertable undo airports --from 10m\n  watertable undo airports --from \
-    2026-01-31T14:02:00Z --to 2026-01-31T14:05:00Z --filter '{\"eventName\": [\"REMOVE\"]}' --yes"
+    2026-01-31T14:02:00Z --to 2026-01-31T14:05:00Z --filter '{\"eventName\": [\"REMOVE\"]}' --yes\n\n\
+    An undo overwrites each selected item with its version from before the first selected change, and deletes the item if it \
+    did not exist then. An item with a later change that is not selected is left alone. The undo's writes are ordinary \
+    changes: triggers and consumers get them, and a second undo can take them back."
 )]
 pub(super) struct Arguments {
     /// The name of the table. Its stream must have old images.
@@ -61,13 +74,13 @@ pub(super) struct Arguments {
     to: Option<u64>,
     #[command(flatten)]
     selection: SelectionFlags,
-    /// Also put items back if that undoes only a part of a transaction.
+    /// Also put items back if that undoes only part of a transaction. The transaction's other changes are kept.
     #[arg(long)]
     partial_transactions: bool,
-    /// Also put back items whose time to live has passed. They expire again.
+    /// Also put back items whose time to live has passed. These items expire again at once.
     #[arg(long)]
     expired: bool,
-    /// Do it.
+    /// Carry out the undo. Without this option, only show the plan and change nothing.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -107,7 +120,10 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let last = undo.report().await?;
     let command = arguments.command(global, last.to_ms);
     if arguments.yes {
-        eprintln!("to continue or repeat this, keep its times (a later --from may undo the undo): {command}");
+        eprintln!(
+            "to resume or repeat this undo, use exactly these times, because a later --from may select the undo's own \
+             writes and revert them: {command}"
+        );
     }
     let mut printer = Printer { output: global.output, arguments, command, last, listed: BTreeMap::new() };
     if global.output == Output::Json {
@@ -230,11 +246,11 @@ impl Printer {
 
     fn print_effects(&self) -> Result<(), Error> {
         let effects = [
-            (self.last.effects.deleted, "by deletion: not there before"),
-            (self.last.effects.recreated, "by creation: deleted in the range"),
+            (self.last.effects.deleted, "by deleting items that did not exist before the selected changes"),
+            (self.last.effects.recreated, "by recreating items that the selected changes deleted"),
             (
                 self.last.effects.changed_repeatedly,
-                "past several selected changes: is a good one among them?",
+                "by undoing several changes of the same item: check that all of those changes were bad",
             ),
         ];
         for (count, how) in effects.into_iter().filter(|(count, _)| *count > 0) {
@@ -260,9 +276,10 @@ impl Printer {
         if self.count(UndoOutcome::Restored) == 0 {
             print_line("There is nothing to put back.")?;
         } else if !self.arguments.yes {
-            print_line(
-                "Nothing was changed. Triggers and consumers will see the undo as new changes. To do it:",
-            )?;
+            print_line("Nothing was changed: this is only the plan.")?;
+            print_line("The undo overwrites or deletes the items to put back, and keeps all other items.")?;
+            print_line("Triggers and consumers get its writes as new changes.")?;
+            print_line("A second undo can take those writes back. To carry out the plan, run:")?;
             print_line(&format!("  {}", self.command))?;
         }
         Ok(())

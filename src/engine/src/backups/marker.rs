@@ -49,7 +49,10 @@ impl Watch {
         match store.get(&path, None).await {
             // No node has the old key any more. Audits then find what is lost with it.
             Err(Error::Key(..)) if node.leads_catalog() && node.have_all_one_key().await => {
-                tracing::warn!("the archive has another key than all nodes: it goes on with theirs");
+                tracing::warn!(
+                    "none of the nodes' keys opens the existing archive; continuing with their archive_key. To restore \
+                     backups that were written with an earlier key, add that key to former_archive_keys"
+                );
                 store.put(&path, Bytes::new()).await?;
             }
             found => drop(found?),

@@ -19,10 +19,11 @@ use crate::cli::{
 pub(super) struct Arguments {
     #[command(flatten)]
     copy: Copy,
-    /// Do not ask the source, as when it is lost. What was not read is missing from the copy.
+    /// Promote without checking against the source, for example if the source is lost. The copy permanently lacks the
+    /// changes that it has not received yet.
     #[arg(long)]
     now: bool,
-    /// Only say how the copy would be proved complete, and what a comparison would cost.
+    /// Show how the copy would be checked and what a comparison would cost, and change nothing.
     #[arg(long, conflicts_with = "now")]
     dry_run: bool,
     /// The most items a second that a comparison reads from the source [default: as many as it allows].
@@ -75,7 +76,7 @@ async fn without_progress(
 ) -> Result<(), Error> {
     let Arguments { copy: Copy { table, ends }, now, dry_run, rate } = arguments;
     if *now {
-        eprintln!("warning: the copy has no progress, so any of the source's items may be missing");
+        eprintln!("warning: the copy has no saved progress, so it may lack any of the source's items");
         return release(global, &destination, None, None, None).await;
     }
     if destination.has_progress_table().await.map_err(error_of)? {
@@ -89,7 +90,7 @@ async fn without_progress(
             "table {table} has lost its progress: give --from to compare it with its source, or --now"
         )));
     }
-    let text = "the copy has no progress, so both tables are compared. That scans the source once";
+    let text = "the copy has no saved progress, so both tables are compared. That scans the source once";
     if *dry_run {
         return global.output.print(
             json!({ "tableName": table.as_str(), "promoted": false, "proof": Proof::Compared }),
@@ -182,7 +183,8 @@ fn refuse<T>(output: Output, remote: &Remote, compared: &Compared) -> Result<T, 
         _ => print_table(display::DIFFERENCE_HEADING, display::difference_rows(compared))?,
     }
     Err(Error::Negative(format!(
-        "{}, so table {} is not promoted. --now promotes it as it is; for a new copy, delete it first",
+        "{}, so table {} is not promoted. To promote it with these differences, give --now. To start a new copy, delete this \
+         copy first",
         display::count_of_differences(compared),
         remote.destination.name
     )))

@@ -20,13 +20,15 @@ use crate::{
 /// The arguments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
-  watertable recover --data /var/lib/watertable          says what would be lost, and changes no data
-  watertable recover --data /var/lib/watertable --yes
-  watertable recover --partition 17 --yes                one partition, while the cluster runs
+  watertable recover --data /var/lib/watertable          show what would be lost, and change no data
+  watertable recover --data /var/lib/watertable --yes    continue with this node alone
+  watertable recover --partition 17 --yes                recover one partition while the cluster runs
 
-Only for when the other nodes are lost for good: what only they had is lost with them.")]
+Use this only if the other nodes are permanently lost. If you can start one of them on its data directory, do that instead.
+Recovery keeps the data of the surviving node. Changes that only the lost nodes had stored are gone, even acknowledged ones.
+Recovery cannot be undone, even if the lost nodes come back.")]
 pub(crate) struct Arguments {
-    /// Recover only this partition of a running cluster. `cluster status` lists those without a majority.
+    /// Recover only this partition of a running cluster. `cluster status` lists the partitions without a majority.
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["config", "data", "engine"])]
     partition: Option<u64>,
     /// Configuration file of the node.
@@ -35,13 +37,13 @@ pub(crate) struct Arguments {
     /// Data directory of the node [default: ./watertable-data].
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Storage engine of the node, if it has one of its own choice.
+    /// Storage engine of the node, if it was started with --engine.
     #[arg(long)]
     engine: Option<String>,
     /// Master key of the data directory, if that is encrypted: as for `serve`.
     #[arg(long, env = "WATERTABLE_ENCRYPTION_KEY", hide_env_values = true, value_name = "SOURCE")]
     encryption_key: Option<KeySource>,
-    /// Carry out the recovery; without this option, only show what would be lost.
+    /// Carry out the recovery, which cannot be undone. Without this option, only show what would be lost.
     #[arg(long)]
     yes: bool,
 }
@@ -73,12 +75,14 @@ pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
             print_json(&to_json(&survey, None))?;
         }
         return Err(Error::Invalid(
-            "no data was changed: add --yes to continue with this node alone".to_owned(),
+            "no data was changed. To continue with this node alone, run the same command with --yes"
+                .to_owned(),
         ));
     }
     let cluster_id = recovery.recover(&survey, &config.data, &environment).await.map_err(failed)?;
     let line = format!(
-        "Node {} is cluster {cluster_id} now. Start it as before, then others with --join and empty data directories.",
+        "Node {} is now the only node of the new cluster {cluster_id}. Start it as before. Then start other nodes with \
+         --join and empty data directories.",
         survey.node
     );
     global.output.print(to_json(&survey, Some(&cluster_id)), &line)
@@ -95,7 +99,9 @@ async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> R
         None => "EMPTY, because no live node has a replica that can continue".to_owned(),
     };
     let line = format!(
-        "Partition {group} of table {} {verb} {how}. What only the replicas on nodes {} have is lost, even if they come back.",
+        "Partition {group} of table {} {verb} {how}. Recovery discards the replicas on nodes {}, and every change that \
+         only those replicas have stored, even if their nodes come back. Transactions may be left incomplete. The \
+         table's other partitions keep their items, and its global indexes are rebuilt. Recovery cannot be undone.",
         recovery.table_name,
         lost.join(", ")
     );
@@ -104,21 +110,24 @@ async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> R
         "lastIndex": recovery.last_index, "lost": recovery.lost, "recovered": is_confirmed,
     });
     global.output.print(document, &line)?;
-    is_confirmed
-        .then_some(())
-        .ok_or_else(|| Error::Invalid("no data was changed: add --yes to do this".to_owned()))
+    let advice = "no data was changed. To recover the partition, make sure that the lost nodes are not running, and run \
+                  the same command with --yes";
+    is_confirmed.then_some(()).ok_or_else(|| Error::Invalid(advice.to_owned()))
 }
 
 fn show(survey: &Survey) -> Result<(), Error> {
     let others: Vec<String> =
         survey.others.iter().map(|(node, address)| format!("{node} ({address})")).collect();
-    print_line(&format!("Node {} of cluster {} would go on alone.", survey.node, survey.cluster_id))?;
+    print_line(&format!(
+        "Recovery makes node {} of cluster {} continue alone, as a new cluster. This cannot be undone.",
+        survey.node, survey.cluster_id
+    ))?;
     if !others.is_empty() {
-        print_line(&format!("Its other nodes could not come back: {}.", others.join(", ")))?;
+        print_line(&format!("These nodes can then never rejoin with their data: {}.", others.join(", ")))?;
     }
-    print_line(
-        "Lost is what only they had: changes after the time until which a table is complete, and partitions not here.",
-    )?;
+    print_line("Kept: the partitions on this node, with all their changes up to \"complete until\" below.")?;
+    print_line("Lost: later changes that only the other nodes have stored, even acknowledged ones.")?;
+    print_line("Lost: all items of the partitions that are not on this node.")?;
     print_line("")?;
     let rows = survey.tables.iter().map(|table| {
         let lost = table.partitions - table.held;
@@ -134,17 +143,20 @@ fn show(survey: &Survey) -> Result<(), Error> {
     print_line("")?;
     if survey.is_damaged {
         print_line(
-            "The item store is damaged. A table that stays unreadable must be restored from a backup.",
+            "The item store is damaged. If a table is still unreadable after recovery, restore it from a backup.",
         )?;
     }
-    print_line("Global indexes are built anew when the node starts.")?;
+    print_line("Global indexes are rebuilt when the node starts.")?;
     show_transactions(&survey.transactions)?;
     Ok(print_line("")?)
 }
 
 fn show_transactions(transactions: &Transactions) -> Result<(), Error> {
     let Transactions { completed, partial, unlisted_until_ms } = transactions;
-    print_line(&format!("Transactions under way: {completed} can be completed, {} cannot.", partial.len()))?;
+    print_line(&format!("Unfinished transactions: {completed} can be completed, {} cannot.", partial.len()))?;
+    if !partial.is_empty() {
+        print_line("These stay partly applied. Save this list, and repair their items after the recovery:")?;
+    }
     let list = |keys: &[TableKey]| {
         let keys = keys.iter().map(|it| format!("{} {}", it.table, Form::Plain.write(&it.key)));
         Some(keys.collect::<Vec<_>>().join(", "))
@@ -154,12 +166,13 @@ fn show_transactions(transactions: &Transactions) -> Result<(), Error> {
     for PartialTransaction { id, at_ms, changes, kept, lost } in partial {
         let (at, kept, lost) = (time::format_rfc3339(*at_ms), list(kept), list(lost));
         print_line(&format!(
-            "  transaction {id} of {at}, with {changes} changes. Kept: {kept}. Lost: {lost}."
+            "  transaction {id} of {at}, with {changes} changes. Items that have their change: {kept}. Items known to \
+             lack it: {lost}."
         ))?;
     }
     if let Some(until) = unlisted_until_ms.map(time::format_rfc3339) {
         print_line(&format!(
-            "Other transactions until {until} may be partial, too: the logs here do not tell."
+            "Other transactions up to {until} may also be partly applied: this node cannot list them all."
         ))?;
     }
     Ok(())
