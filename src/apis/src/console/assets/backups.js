@@ -91,7 +91,9 @@ async function turnOn(refresh, only) {
  */
 function windowRow(window, backups, refresh) {
     const { tableName, earliestMs, latestMs } = window;
-    const text = "The table can then no longer be restored to the moments until now. Its backups stay.";
+    const text =
+        "This deletes the history that point-in-time recovery has recorded. The table and its backups are kept. " +
+        "This cannot be undone: if you turn recovery on again, the table can be restored only to times from then on.";
     const turnOff = () =>
         confirmByName(`Turn off recovery of ${tableName}`, tableName, text, "Turn off", async () => {
             await call("Backups.UpdateContinuousBackups", { tableName, enabled: false });
@@ -140,7 +142,10 @@ function backupRow(backup, refresh) {
     /** @param {import("./timeline.js").Target} target */
     const begin = (target) => call("Backups.RestoreTableFromBackup", { backupArn, ...target });
     const restore = () => openRestore(`Restore ${name}`, tableName, [], begin, refresh);
-    const text = backup.expiresMs ? "The deleted table can then no longer be restored." : "It cannot be restored then.";
+    const text = backup.expiresMs
+        ? `This deletes the backup and the point-in-time recovery window of the deleted table ${tableName}. ` +
+          "Afterwards the table can be restored only from another backup, if it has one. This cannot be undone."
+        : `This deletes the backup. Table ${tableName} and its other backups are not affected. This cannot be undone.`;
     const remove = () =>
         confirmByName(`Delete backup ${name}`, name, text, "Delete the backup", async () => {
             await call("Backups.DeleteBackup", { backupArn });

@@ -42,7 +42,9 @@ const memberName = ({ memberId }) => `…${String(memberId).slice(-5)}`;
 function consumerCard(consumer, refresh) {
     const { name, tableName: table } = consumer;
     const remove = () => confirmByName(`Delete consumer ${name}`, name,
-        "Its members are disconnected, and its progress is deleted.", "Delete the consumer", async () => {
+        "This deletes the consumer and its position, and disconnects its members. The table and its stream are kept. "
+            + "This cannot be undone: a new consumer of the same name does not continue from this position.",
+        "Delete the consumer", async () => {
             await call("Consumers.DeleteConsumer", { tableName: table, name });
             tell(`Consumer ${name} is deleted`);
             refresh();

@@ -7,8 +7,9 @@ import { button, el, tell } from "./dom.js";
 function turnOn(tableName, onDone) {
     const attribute = input("expiry-attribute", { required: true, maxlength: 255, placeholder: "expires", autofocus: true });
     openForm(`Let items of ${tableName} expire`, [
-        el("p", "Each item is deleted within seconds of the time that it contains. Items without this attribute stay. The "
-            + "stream shows these deletions, too."),
+        el("p", "Each item is deleted within seconds of the expiry time in this attribute. This includes existing items "
+            + "whose time has already passed, unless that was more than five years ago. Items without the attribute are "
+            + "kept. The stream records the deletions. Turning expiry off does not bring deleted items back."),
         field("Attribute with the time", attribute, "A number: seconds since 1970."),
     ], {
         submit: "Turn on expiry",
@@ -21,7 +22,8 @@ function turnOn(tableName, onDone) {
 }
 
 function turnOff(tableName, onDone) {
-    confirm(`Keep the items of ${tableName}`, "Items that have not expired yet stay until someone deletes them.",
+    confirm(`Keep the items of ${tableName}`, "Items will no longer be deleted at their expiry time. Items that were "
+        + "already deleted do not come back. You can turn expiry on again later.",
         "Turn off expiry", async () => {
             await call("Tables.UpdateTable", { tableName, timeToLive: { enabled: false } });
             tell(`Items of ${tableName} no longer expire`);

@@ -107,7 +107,8 @@ function addIndex(tableName, onDone) {
 }
 
 function deleteIndex(tableName, indexName, onDone) {
-    confirm(`Delete index ${indexName}`, `Programs can no longer find items of ${tableName} through it. The items stay.`,
+    confirm(`Delete index ${indexName}`, `Queries and scans of this index will fail. The items of ${tableName} are kept. `
+        + "To get the index back, add it again: it is then rebuilt from the items.",
         "Delete the index", async () => {
             await call("Tables.DeleteIndex", { tableName, indexName });
             tell(`Index ${indexName} is deleted`);

@@ -198,7 +198,8 @@ function deleteItem(table, opened, onDone) {
         tell(`Item ${keyText(key)} ${answer ? "is deleted" : "was deleted already"}`);
         return true;
     };
-    const { dialog, message, action } = openForm("Delete an item", el("p", `The item ${keyText(key)} will be gone.`),
+    const { dialog, message, action } = openForm("Delete an item", el("p", `This deletes the item ${keyText(key)}. `
+        + "You can get it back only from a stream with old images, a backup or point-in-time recovery."),
         { submit: "Delete the item", kind: "danger", run });
 }
 

@@ -102,7 +102,9 @@ export function itemsBrowser(table, query, signal, onChange) {
     function deleteSelected() {
         const chosen = grid.selection().map((item) => ({ DeleteRequest: { Key: keyOf(item, keys) } }));
         const what = plural(chosen.length, "item");
-        confirm("Delete items", `${what} will be gone, also if they have changed since you chose them.`, `Delete ${what}`, async () => {
+        const text = `This deletes ${what}, including any changes made since you selected them. You can get a deleted item `
+            + "back only from a stream with old images, a backup or point-in-time recovery.";
+        confirm("Delete items", text, `Delete ${what}`, async () => {
             await writeAll(name, chosen).finally(changed);
             tell(`${what} deleted`);
         });

@@ -31,9 +31,13 @@ async function update(tableName, retentionMs, dryRun) {
 function losses({ trimmedFromMs: from, trimmedUntilMs: until, consumers, triggerIds, complete }) {
     return [
         from !== undefined && el("p", "This trims the records from ", moment(from), " to ", moment(until), "."),
-        consumers.map((name) => el("p", `Consumer ${name} has not read all of them.`)),
-        triggerIds.map((id) => el("p", `Trigger ${id} has not delivered all of them.`)),
-        !complete && el("p", "Some shards did not respond: it is unknown what this trims in them."),
+        consumers.map((name) =>
+            el("p", `Consumer ${name} has not read some of these records, and may never get them.`),
+        ),
+        triggerIds.map((id) => el("p", `Trigger ${id} has not delivered some of these records, and may never do so.`)),
+        !complete && el("p", "Some shards did not respond, so records not listed here may be trimmed."),
+        el("p", "Trimmed records are permanently deleted: raising the retention again does not bring them back."),
+        el("p", "The table's items and newer records are kept."),
     ];
 }
 

@@ -26,7 +26,8 @@ export function openRewind(title, rewind) {
     const fields = [
         field("Continue with", place),
         timeField,
-        el("p.muted", "Records may be delivered again or skipped."),
+        el("p.muted", "Moving back delivers records a second time. Moving forward skips records."),
+        el("p.muted", "No record is deleted: you can move back again while the stream still has the records."),
     ];
     openForm(title, fields, {
         submit: "Rewind",

@@ -41,7 +41,8 @@ function addTag({ TableName, TableArn: ResourceArn }, refresh) {
 /** @param {Table} table @param {Tag} tag @param {() => void} refresh */
 function tagChip({ TableArn: ResourceArn }, { Key, Value }, refresh) {
     const run = () => call("UntagResource", { ResourceArn, TagKeys: [Key] }).then(refresh);
-    const remove = () => confirm("Remove a tag", `The tag ${Key} will be gone.`, "Remove the tag", run);
+    const text = `This removes the tag ${Key} = ${Value} from the table. You can add the tag again later.`;
+    const remove = () => confirm("Remove a tag", text, "Remove the tag", run);
     return el(
         "span.chip",
         { "data-key": Key },

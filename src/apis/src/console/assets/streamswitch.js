@@ -135,12 +135,12 @@ async function readersOf(name) {
 function turnOff(name, readers, kept, onDone) {
     openForm(`Turn off the stream of ${name}`, [
         el("ul",
-            el("li", "Changes from then on are not recorded. The table itself is not affected."),
+            el("li", "Later changes are not recorded, and cannot be undone from the stream. The table's items are kept."),
             el("li", `Existing records stay readable for ${duration(kept)}, then the stream is deleted.`),
-            readers.length === 0 ? el("li", "No trigger and no consumer reads it now.")
-                : el("li", "These get what is recorded so far, then nothing until the stream is on again:",
+            readers.length === 0 ? el("li", "No trigger or consumer reads this stream now.")
+                : el("li", "These readers get the existing records, and then nothing until the stream is on again:",
                     el("ul", readers.map((reader) => el("li", reader)))),
-            el("li", "Turning it on again makes a new stream with a new ARN; changes in between are in neither.")),
+            el("li", "Turning the stream on again starts a new stream with a new ARN, which lacks the changes made in between.")),
     ], {
         submit: "Turn off stream",
         kind: "danger",

@@ -29,7 +29,9 @@ export const keyChips = (table) =>
 
 /** Asks for the name, then deletes the table. */
 export function deleteTable(name, onDone) {
-    const text = "All its items will be gone. What its stream has recorded stays readable until its retention ends.";
+    const text = "This deletes the table with all its items and indexes. Its backups are kept, and its stream records stay "
+        + "readable until their retention ends. This cannot be undone. You can restore the items only if the table has "
+        + "a backup or point-in-time recovery.";
     confirmByName(`Delete table ${name}`, name, text, "Delete the table", async () => {
         await call("DeleteTable", { TableName: name });
         tell(`Table ${name} is being deleted`);

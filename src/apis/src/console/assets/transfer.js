@@ -64,7 +64,8 @@ function previewOf(table, page, types, onChange) {
         dataTable("The first items", names, first.map((item) => ({ cells: names.map((name) => valueView(memberOf(item, name))) }))),
         page.Replaced > 0 && el("p.caution", `${replaced} replace an earlier one with the same key.`),
         page.Deletions > 0 && el("p.caution", `The file also deletes ${plural(page.Deletions, "item")}.`),
-        el("p.muted", "They replace items that have the same key."),
+        el("p.muted", "An imported item overwrites the table's item with the same key. You can get an overwritten item "
+            + "back only from a stream with old images, a backup or point-in-time recovery."),
     ];
 }
 

@@ -130,7 +130,10 @@ async function failuresCard(trigger, signal, onDone) {
 export function triggerPage({ root, signal, parts: [id] }) {
     const [head, calls, shards, failures] = [0, 1, 2, 3].map(() => el("div"));
     root.append(head, calls, shards, failures);
-    const remove = () => confirm("Delete the trigger", "Its progress is deleted.", "Delete the trigger", async () => {
+    const text = "This deletes the trigger with its settings and its position, so its function is no longer called. "
+        + "The table, its stream and the table of failed records are kept, but the failed records can no longer be "
+        + "delivered again. This cannot be undone. To stop deliveries and keep the position, pause the trigger instead.";
+    const remove = () => confirm("Delete the trigger", text, "Delete the trigger", async () => {
         await call("Triggers.DeleteTrigger", { triggerId: id });
         location.hash = "#/triggers";
     });

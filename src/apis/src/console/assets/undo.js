@@ -20,21 +20,21 @@ const UNCHANGED = "UNDO_OUTCOME_UNCHANGED";
 /** @type {Record<string, [string, string, string]>} */
 const OUTCOMES = {
     [RESTORED]: ["put back", "ok", ""],
-    [UNCHANGED]: ["unchanged", "", "Nothing is left to undo."],
-    UNDO_OUTCOME_CONFLICT: ["conflict", "warn", "Left alone: another change has followed."],
-    UNDO_OUTCOME_EXPIRED: ["expired", "warn", "Left alone: would expire again."],
-    UNDO_OUTCOME_PARTIAL_TRANSACTION: ["partial", "warn", "Left alone: would undo a part of a transaction."],
+    [UNCHANGED]: ["unchanged", "", "Already as before the selected changes."],
+    UNDO_OUTCOME_CONFLICT: ["conflict", "warn", "Left alone: a later change is not selected."],
+    UNDO_OUTCOME_EXPIRED: ["expired", "warn", "Left alone: the time to live has passed, so it would be deleted again."],
+    UNDO_OUTCOME_PARTIAL_TRANSACTION: ["partial", "warn", "Left alone: only part of a transaction would be undone."],
     UNDO_OUTCOME_LARGE_GROUP: [
         "large group",
         "warn",
-        "Left alone: transactions tie more items together than one can put back.",
+        "Left alone: transactions link too many items to put back atomically.",
     ],
-    UNDO_OUTCOME_REFUSED: ["refused", "bad", "Left alone: does not fit an index or a limit of the table."],
+    UNDO_OUTCOME_REFUSED: ["refused", "bad", "Left alone: the earlier version does not fit an index or a table limit."],
 };
 const EFFECTS = {
-    deleted: "by deletion: not there before",
-    recreated: "by creation: deleted in the range",
-    changedRepeatedly: "past several selected changes: is a good one among them?",
+    deleted: "by deleting items that did not exist before the selected changes",
+    recreated: "by recreating items that the selected changes deleted",
+    changedRepeatedly: "by undoing several changes of the same item: check that all of those changes were bad",
 };
 /** @type {Record<string, string>} */
 const PHASES = {
@@ -179,7 +179,11 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
         action.previousSibling.textContent = "Done";
         return false;
     };
-    const note = el("p.hint", "Triggers and consumers will see the undo as new changes. It can be undone, too.");
+    const note = el(
+        "p.hint",
+        "The undo overwrites or deletes the items to put back, and keeps all other items. ",
+        "Triggers and consumers get its writes as new changes. A second undo can take those writes back.",
+    );
     const options = el("div", { onchange: plan }, partial.element, expired.element, note);
     const { dialog, action } = openForm(`Undo changes of ${tableName}`, [area, options], {
         submit: "Put back",

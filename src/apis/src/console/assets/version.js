@@ -58,7 +58,8 @@ async function restore(TableName, Key, version, transaction) {
                 `This record is one of ${transaction.changes} changes of a transaction. The others stay as they are.`,
             ),
         hasExpired && el("p.caution", "The time to live of this version has passed, so it expires again."),
-        el("p.hint", "This takes back all later changes of this one item, also its parts of transactions."),
+        el("p.hint", "This overwrites all later changes of this item, including changes made by transactions."),
+        el("p.hint", "Other items are not changed."),
     ];
     openForm(`Restore item ${keyText(Key)}`, [dataTable("Differences", heads, rows), notes], {
         submit: "Restore",
