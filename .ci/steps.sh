@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Steps and their summary, for .ci/run and .ci/long. A step that fails does not stop the others, unless it is required.
+# Steps and their summary, for the three tiers. A step that fails does not stop the others, unless it is required.
 #
 # Results are kept in files, because steps run in subshells, some of them in the background. Do not call `step` in a
 # condition or before `||`: bash would then ignore the failures of commands inside the step.
@@ -10,34 +10,47 @@ declare -A background_jobs=()
 start_tier() {
     tier=$1
     results=$PWD/target/$tier
+    skips=$results/skipped
     rm -rf "$results"
     mkdir -p "$results"
-    touch "$results/steps" "$results/skipped" "$results/failures"
+    touch "$results/steps" "$skips" "$results/failures"
+    # Steps in the background write to a log, and report their verdicts here.
+    exec {terminal}>&1
     trap finish_tier EXIT
     trap 'exit 129' HUP
     trap 'exit 130' INT
     trap 'exit 143' TERM
 }
 
-# step NAME COMMAND...
+# step NAME COMMAND...: sets step_status to the command's exit code, and step_summary to its line in the summary.
 step() {
-    local name=$1 start=$SECONDS TIMEFORMAT='%0U + %0S' used=$results/cpu.$BASHPID
+    local name=$1
     shift
+    local start=$SECONDS
+    local TIMEFORMAT='%0U + %0S'
+    local cpu_time_file=$results/cpu.$BASHPID
     printf '\n== %s: %s\n' "$name" "$*"
     set +e
     {
         time (
             set -e
-            "$@" 2>&3 3>&-
+            "$@" 2>&3 3>&- {terminal}>&-
         )
-    } 3>&2 2>"$used"
+    } 3>&2 2>"$cpu_time_file"
     step_status=$?
     set -e
-    local verdict=passed seconds=$((SECONDS - start))
+
+    local verdict=passed
     ((step_status == 0)) || verdict=FAILED
+    local seconds=$((SECONDS - start))
+    local cpu_seconds=$(($(tail -n 1 "$cpu_time_file")))
     printf '== %s: %s in %d s\n' "$name" "$verdict" "$seconds"
-    printf '%-6s %5d s %5d s of CPU  %s\n' "$verdict" "$seconds" $(($(tail -n 1 "$used"))) \
-        "$name${in_background:+ (in the background)}" >>"$results/steps"
+    if [[ -n ${background_log:-} ]]; then
+        printf '== %s: %s in %d s (output in %s)\n' "$name" "$verdict" "$seconds" "$background_log" >&"$terminal"
+        step_passed || tail -n 40 "$background_log" >&"$terminal"
+    fi
+    printf -v step_summary '%-6s %5d s %5d s of CPU  %s' "$verdict" "$seconds" "$cpu_seconds" "$name"
+    echo "$step_summary" >>"$results/steps"
 }
 
 step_passed() { ((step_status == 0)); }
@@ -51,7 +64,7 @@ required_step() {
 # skip WHAT REASON
 skip() {
     printf '\n== %s: skipped, because %s\n' "$1" "$2"
-    printf '%s, because %s\n' "$1" "$2" >>"$results/skipped"
+    printf '%s, because %s\n' "$1" "$2" >>"$skips"
 }
 
 # noting_skips COMMAND...: for scripts that pass although they leave something out, and say so in a line of their output.
@@ -60,26 +73,39 @@ noting_skips() {
     log=$(mktemp "$results/output.XXXXXX")
     "$@" | tee "$log" || status=$?
     sed -nE -e "s|^NOT TESTED: |$1: |p" -e "s|^([^ ]+) +skipped: |$1: \1, because |p" \
-        -e 's|^NOT INSTALLED: |installing |p' "$log" >>"$results/skipped"
+        -e 's|^NOT INSTALLED: |installing |p' "$log" >>"$skips"
     ((status == 0)) || grep -E '^failed: |^expected that |^[^ ]+ +failed |^ +(FAILED |ERROR |E  |it had not ended|[A-Za-z.]*Error\b|[A-Za-z.]+: Timeout )' "$log" >>"$results/failures" || true
     return "$status"
 }
 
-# start_background FUNCTION NICENESS: runs the function's steps beside the following ones.
+# expecting_tests COMMAND...: for Rust tests that a filter selects. They pass also if the filter matches nothing.
+expecting_tests() {
+    local log
+    log=$(mktemp "$results/output.XXXXXX")
+    "$@" | tee "$log"
+    if ! grep -qE 'test result: ok\. [1-9]' "$log"; then
+        echo 'No test matches the filter.'
+        return 1
+    fi
+}
+
+# start_background NAME NICENESS COMMAND...: runs the command's steps beside the following ones.
 start_background() {
-    printf '\n== %s: started in the background, with its output in %s\n' "$1" "target/$tier/$1.log"
+    local name=$1 niceness=$2
+    shift 2
+    printf '\n== %s: started in the background\n' "$name"
     set -m # A process group of its own, so that all of it can be stopped.
     (
         set +m
-        renice -n "$2" -p "$BASHPID" >/dev/null
-        in_background=1
-        "$1"
-    ) &>"$results/$1.log" &
-    background_jobs[$1]=$!
+        renice -n "$niceness" -p "$BASHPID" >/dev/null
+        background_log=target/$tier/$name.log
+        "$@"
+    ) &>"$results/$name.log" &
+    background_jobs[$name]=$!
     set +m
 }
 
-# await_background FUNCTION: waits for it, and shows its output.
+# await_background NAME: waits for the job, and shows its output.
 await_background() {
     local status=0
     printf '\n== %s: waiting for it\n' "$1"

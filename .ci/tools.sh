@@ -70,3 +70,39 @@ install_node_packages() {
         cp "$2/package-lock.json" "$1/installed.json"
     fi
 }
+
+# Python, Node.js and Go: for the linters, and for the clients in these languages.
+install_languages() {
+    local missing=()
+    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)
+    has npm || missing+=(nodejs npm)
+    has go && has protoc-gen-go && has protoc-gen-go-grpc ||
+        missing+=(golang-go golang-github-golang-protobuf-1-5-dev golang-google-grpc-dev protoc-gen-go protoc-gen-go-grpc)
+    install_from_debian "${missing[@]}"
+}
+
+has_postgres() { has postgres || compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null; }
+has_nats() { PATH=$PATH:/usr/sbin has nats-server; }
+has_aws_cli_2() { [[ $(PATH=/usr/local/bin:/usr/bin aws --version 2>/dev/null) == aws-cli/2.* ]]; }
+
+# The other people's programs that `.ci/long suites` tests against or checks with.
+install_peers() {
+    local missing=()
+    has_postgres || missing+=(postgresql)
+    has_nats || missing+=(nats-server)
+    has chromium || missing+=(chromium)
+    has_aws_cli_2 || missing+=(awscli)
+    install_from_debian "${missing[@]}"
+    install_from_conda cargo-deny helm weed
+}
+
+# Prints which optional programs this machine has. A test that was skipped for lack of one must run when the list changes.
+list_peers() {
+    local program
+    for program in chromium go protoc-gen-go protoc-gen-go-grpc npm weed; do
+        if has "$program"; then echo "$program"; fi
+    done
+    for program in postgres nats aws_cli_2; do
+        if "has_$program"; then echo "$program"; fi
+    done
+}
