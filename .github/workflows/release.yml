@@ -32,7 +32,7 @@ jobs:
           cargo build --profile production --locked --bin watertable
           PROGRAM=target/production/watertable deploy/package wheel npm
       - name: Install the packages, and run the guide with them
-        run: tests/clients/run --program target/dist/watertable installed
+        run: tests/run --program target/dist/watertable packages manual/in_tests
       - name: Pack the program
         run: tar --create --gzip --file "target/dist/watertable-$(uname -s)-$(uname -m).tgz" --directory target/dist watertable
       - uses: actions/upload-artifact@v4
