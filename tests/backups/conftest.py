@@ -1,12 +1,7 @@
 """A node that the tests share."""
 
-import pathlib
-import sys
-
 import pytest
-
-sys.path.append(str(pathlib.Path(__file__).parent.parent))
-from served import QUICK, Served
+from harness.served import QUICK, Served
 
 
 @pytest.fixture(scope="session")

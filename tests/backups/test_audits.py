@@ -7,7 +7,8 @@ import shutil
 
 import boto3
 import pytest
-from served import QUICK, Served, fails, items, moment, run, until
+from harness.nodes import until
+from harness.served import QUICK, Served, fails, items, moment, run
 from test_exports import export, import_table
 
 LATEST = {"UseLatestRestorableTime": True}

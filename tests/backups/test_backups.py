@@ -6,7 +6,8 @@ import shutil
 import time
 
 import pytest
-from served import KEY, QUICK, STREAM, Served, fails, items, moment, new_name, run, until
+from harness.nodes import until
+from harness.served import KEY, QUICK, STREAM, Served, fails, items, moment, new_name, run
 
 INVALID = "ValidationException"
 BY_KIND = {"KeySchema": [{"AttributeName": "kind", "KeyType": "HASH"}], "Projection": {"ProjectionType": "ALL"}}

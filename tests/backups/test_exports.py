@@ -8,7 +8,8 @@ import time
 
 import pytest
 import zstandard
-from served import KEY, fails, items, moment, new_name, until
+from harness.nodes import until
+from harness.served import KEY, fails, items, moment, new_name
 
 INVALID = "ValidationException"
 EVERY_TYPE = {

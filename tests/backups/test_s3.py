@@ -11,8 +11,9 @@ import time
 
 import botocore.exceptions
 import pytest
-from seaweed import Seaweed
-from served import PROGRAM, Served, cluster, fails, follow_guide, items, moment, new_name, run, until
+from harness.nodes import until
+from harness.seaweed import Seaweed
+from harness.served import PROGRAM, Served, cluster, fails, items, moment, new_name, run
 from test_exports import export, import_table
 
 ITEMS = 30_000
@@ -26,16 +27,6 @@ def store(tmp_path_factory):
 
 def flags(store, prefix):
     return ["--archive", f"s3://backups/{prefix}", "--s3-endpoint", store.endpoint, "--archive-interval", "500ms"]
-
-
-def test_the_guide_brings_back_a_lost_cluster(store, tmp_path):
-    output = follow_guide("backups.md", "A lost cluster", tmp_path, {"http://127.0.0.1:8333": store.endpoint})
-    assert "open sesame" in output.rsplit("+ watertable item get", 1)[1]
-    for key in store.keys("drill/"):
-        content = key.encode() + store.s3.get_object(Bucket="backups", Key=key)["Body"].read()
-        assert not re.search(b"sesame|secrets", content)
-    wrong = ["--archive", "s3://backups/drill", "--s3-endpoint", store.endpoint]
-    assert "encrypted" in run("backup", "verify", *wrong, code=1)
 
 
 class Transfers(threading.Thread):

@@ -8,13 +8,11 @@ import os
 import pathlib
 import re
 import resource
-import sys
 import tempfile
 
-sys.path.append(str(pathlib.Path(__file__).parents[1] / "upgrade"))
-from faults import preload
-from nodes import TIMEOUT_SECONDS, Cluster
-from programs import Program, UsageError
+from harness.load.cluster import TIMEOUT_SECONDS, Cluster
+from harness.load.faults import preload
+from harness.load.programs import Program, UsageError
 
 
 @contextlib.contextmanager

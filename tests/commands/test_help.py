@@ -7,7 +7,7 @@ import sys
 import urllib.request
 
 import pytest
-from served import PROGRAM, STREAM, Served, items, run
+from harness.served import PROGRAM, STREAM, Served, items, run
 
 
 @pytest.fixture(scope="module")

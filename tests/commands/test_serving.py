@@ -10,8 +10,9 @@ import subprocess
 import boto3
 from botocore.config import Config
 
-from closed import code, until
-from cluster import Cluster, Proxy, free_ports
+from harness.closed import code, until
+from harness.cluster import Cluster, Proxy
+from harness.nodes import reserve_ports
 from conftest import PROGRAM, Served
 
 
@@ -58,7 +59,7 @@ def test_in_memory_with_a_key(tmp_path):
 
 
 def test_nodes_with_the_same_list_become_one_cluster(tmp_path, request):
-    ports = free_ports(3)
+    ports = reserve_ports(3)
     one, two, three = (f"127.0.0.1:{port}" for port in ports)
     first = Served(tmp_path, "--join", f"{one},{two}", "--data", "a", port=ports[0])
     request.addfinalizer(first.kill)
@@ -103,7 +104,7 @@ def test_one_address_for_nodes_that_die_freeze_and_stop(tmp_path, request):
     run = Served(tmp_path, port=proxy.port).run
     run("cluster", "status", "--wait=50s", "--nodes", "3")
     run("table", "create", "counts", "--key", "id:S")
-    db = boto3.client("dynamodb", endpoint_url=proxy.endpoint, config=Config(retries={"total_max_attempts": 3}))
+    db = boto3.client("dynamodb", endpoint_url=proxy.url, config=Config(retries={"total_max_attempts": 3}))
 
     def count(expected):
         for key in "abcdefgh":
@@ -123,7 +124,7 @@ def test_one_address_for_nodes_that_die_freeze_and_stop(tmp_path, request):
     names = ["cluster_nodes_alive", "cluster_partitions_underreplicated", "cluster_partitions_leaderless"]
     until("the metrics saying so", lambda: list(map(metrics(first).get, names)) == [2, 4, 0])
     second.process.terminate()
-    until("it warning balancers while it still serves", lambda: second.get("/ready")[0] == 503 and second.is_ready())
+    until("it warning balancers while it still serves", lambda: second.get("/ready")[0] == 503 and second.is_healthy())
     until("the last node knowing that it is alone", lambda: first.get("/ready")[0] == 503 and metrics(first)[names[2]] == 4)
 
 

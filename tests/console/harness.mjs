@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
-import { createServer as createSocket } from "node:net";
+import { connect, createServer as createSocket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -19,11 +19,16 @@ const CHROMIUM = process.env.CHROMIUM ?? "/usr/bin/chromium";
 const SCREENSHOTS = process.env.SCREENSHOTS ?? "target/console";
 const PATIENCE_MILLIS = 20_000;
 
-const freePort = () => new Promise((done) => {
-    const socket = createSocket().listen(0, "127.0.0.1", () => {
-        const { port } = socket.address();
-        socket.close(() => done(port));
-    });
+/**
+ * A port that no other test gets, not even while its node is down. Linux does not hand out a port that an accepted
+ * connection still uses, but lets a server listen on it.
+ */
+const reservePort = () => new Promise((done) => {
+    const server = createSocket((accepted) => {
+        accepted.unref();
+        server.close();
+        done(accepted.localPort);
+    }).listen(0, "127.0.0.1", () => connect(server.address().port, "127.0.0.1").unref());
 });
 
 /** Waits until something is so. */
@@ -83,7 +88,7 @@ export function linesOf(program) {
 /** Starts so many nodes; ends them, and removes what they stored, with `stop`. */
 export async function startCluster(count, { archive = false } = {}) {
     const root = mkdtempSync(join(tmpdir(), "watertable-console-"));
-    const ports = await Promise.all(Array.from({ length: count }, freePort));
+    const ports = await Promise.all(Array.from({ length: count }, reservePort));
     const start = (i) => {
         const listen = `127.0.0.1:${ports[i]}`;
         const flags = i === 0 ? [] : ["--join", `127.0.0.1:${ports[0]}`];

@@ -1,5 +1,5 @@
 // Measures how long the console's first page takes, from three nodes, into a browser that has seen none of its files:
-// `tests/console/run --loading target/release/watertable`. An empty page of the same nodes is there to compare with.
+// `tests/bench/console target/release/watertable`. An empty page of the same nodes is there to compare with.
 
 import { startBrowser, startCluster } from "./harness.mjs";
 

@@ -1,13 +1,7 @@
 """A node that the tests share, and moto as a source that is not ours."""
 
-import logging
-import pathlib
-import sys
-
 import pytest
-
-sys.path += [str(pathlib.Path(__file__).parent.parent / folder) for folder in ("", "security")]
-from served import Served, free_ports
+from harness.served import Served
 
 
 @pytest.fixture(scope="session")
@@ -18,11 +12,7 @@ def node(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def moto():
-    from moto.server import ThreadedMotoServer
+    from harness.moto import moto_server  # It takes seconds to import, and few tests need it.
 
-    logging.getLogger("werkzeug").setLevel(logging.ERROR)
-    [port] = free_ports(1)
-    server = ThreadedMotoServer("127.0.0.1", port, verbose=False)
-    server.start()
-    yield f"http://127.0.0.1:{port}"
-    server.stop()
+    with moto_server() as url:
+        yield url

@@ -16,7 +16,8 @@ import urllib.parse
 
 import pytest
 import trustme
-from served import PROGRAM, TIMEOUT_SECONDS, free_ports, until
+from harness.nodes import TIMEOUT_SECONDS, reserve_port, until
+from harness.served import PROGRAM
 
 SECRET = "s" * 40
 PROFILES = f"""
@@ -215,7 +216,7 @@ def test_a_proxy_and_a_private_authority(aws, tmp_path, exempt, tunnels):
 
 
 def serve(*flags):
-    return ["serve", "--listen", f"127.0.0.1:{free_ports(1)[0]}", "--data", "data", *flags]
+    return ["serve", "--listen", f"127.0.0.1:{reserve_port()}", "--data", "data", *flags]
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,9 @@
 """What must keep `follow status`, `verify` and `promote` from succeeding."""
 
 import pytest
-from served import STREAM, Served, items, until
-from test_follow import Follower
+from harness.follower import Follower
+from harness.nodes import until
+from harness.served import STREAM, Served, items
 
 
 @pytest.fixture(scope="module")

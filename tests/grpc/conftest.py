@@ -7,15 +7,11 @@ commands, by language."""
 import contextlib
 import json
 import os
-import pathlib
 import select
 import subprocess
-import sys
 
 import pytest
-
-sys.path += [str(pathlib.Path(__file__).parent.parent / folder) for folder in ("", "security")]
-from closed import Cluster
+from harness.closed import Cluster
 
 AGENTS = json.loads(os.environ["WATERTABLE_AGENTS"])
 

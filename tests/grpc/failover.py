@@ -10,8 +10,7 @@ import subprocess
 import sys
 import tempfile
 
-sys.path.append(str(pathlib.Path(__file__).parent.parent / "security"))
-from closed import PATIENCE_SECONDS, Cluster, until  # noqa: E402
+from harness.closed import PATIENCE_SECONDS, Cluster, until
 
 HALF = 1200  # more than a consumer's credit
 

@@ -5,7 +5,8 @@ import os
 import subprocess
 
 import pytest
-from served import Served, until
+from harness.nodes import until
+from harness.served import Served
 
 EXAMPLES = json.loads(os.environ["WATERTABLE_EXAMPLES"])
 

@@ -3,8 +3,8 @@
 import signal
 import threading
 
-from closed import until
 from conftest import AGENTS
+from harness.closed import until
 from test_scenarios import NEW_CLIENTS, create, item, numbers
 
 ADD = {"expression": "ADD n :one", "values": {":one": {"N": "1"}}}

@@ -7,8 +7,8 @@ import time
 import uuid
 
 import pytest
-from closed import allow, until
 from conftest import AGENTS
+from harness.closed import allow, until
 
 # Rust's names its stream by its ARN, and tells its program of each interruption.
 NEW_CLIENTS = [language for language in AGENTS if language != "rust"]

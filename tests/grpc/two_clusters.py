@@ -1,4 +1,6 @@
-"""The gRPC packages stay with their cluster when another one takes its address. The arguments are those of story.py."""
+"""The gRPC packages stay with their cluster when another one takes its address.
+
+The arguments are those of failover.py."""
 
 import contextlib
 import json
@@ -8,8 +10,8 @@ import subprocess
 import sys
 import tempfile
 
-sys.path.append(str(pathlib.Path(__file__).parent.parent))
-from cluster import Node, free_ports
+from harness.cluster import FLAGS
+from harness.nodes import Node, reserve_ports
 
 PROGRAM = os.environ["WATERTABLE_PROGRAM"]
 
@@ -21,10 +23,10 @@ def run(node, *words):
 
 def start(stack, folder, port):
     is_new = not folder.exists()
-    node = Node(PROGRAM, port, folder, None)
+    node = Node(PROGRAM, folder, *FLAGS, port=port)
     node.start()
     stack.callback(node.kill)
-    node.wait(node.is_ready)
+    node.wait(node.is_healthy)
     if is_new:
         run(node, "table", "create", "echoes", "--key", "id:S")
     return node
@@ -46,7 +48,7 @@ def stored(node):
 
 def main(stack):
     root = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    ports = free_ports(2)
+    ports = reserve_ports(2)
     own = start(stack, root / "own", ports[0])
     programs = []
     for command in map(json.loads, sys.argv[1:]):

@@ -1,4 +1,4 @@
-"""When no node answers, the gRPC packages speak of a write only to a writer. The arguments are those of story.py."""
+"""When no node answers, the gRPC packages speak of a write only to a writer. The arguments are those of failover.py."""
 
 import json
 import socket

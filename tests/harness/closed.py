@@ -1,33 +1,27 @@
 """A closed cluster: TLS, encryption at rest, access keys. Made by the commands of the manual."""
 
+import functools
 import http.client
 import json
 import os
 import secrets
-import socket
 import ssl
 import subprocess
-import time
 
 import boto3
-import grpc
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
+from harness import nodes
+
 PROGRAM = os.environ["WATERTABLE_PROGRAM"]
 PATIENCE_SECONDS = 90
 ARN = "arn:aws:dynamodb:us-east-1:000000000000:table/"
 
-
-def until(what, look):
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"{what}: not within {PATIENCE_SECONDS} s"
-        time.sleep(0.05)  # until it is so
-    return found
+until = functools.partial(nodes.until, seconds=PATIENCE_SECONDS)
 
 
 def code(call, **request):
@@ -56,30 +50,27 @@ def signed(key, service, method, url, body=b"", headers=None):
     return {name.lower(): value for name, value in request.headers.items()}
 
 
-class Node:
+class ClosedNode(nodes.Node):
+    """`flags` is a dictionary that tests may change between starts. A flag whose value is None is left out."""
+
+    timeout_seconds = PATIENCE_SECONDS
+    request_timeout_seconds = 10
+
     def __init__(self, folder, flags):
-        with socket.create_server(("127.0.0.1", 0)) as holder:
-            self.port = holder.getsockname()[1]
-        self.address, self.folder, self.flags, self.process = f"127.0.0.1:{self.port}", folder, flags, None
-        self.url, self.data = f"https://{self.address}", folder / "data"
+        super().__init__(PROGRAM, folder)
+        self.url = f"https://{self.address}"
+        self.flags = flags
+        self.variables = {"TMPDIR": str(folder)}
         folder.mkdir()
 
     def start(self):
-        command = [PROGRAM, "serve", "--listen", self.address, "--data", self.data]
-        command += [word for pair in {"--log": "debug,h2=off", **self.flags}.items() if pair[1] for word in pair]
-        with open(self.folder / "log", "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, "TMPDIR": self.folder})
-        return self
+        flags = {"--log": "debug,h2=off", **self.flags}
+        words = [word for flag, value in flags.items() if value for word in (flag, value)]
+        self.command = self.serve_command(PROGRAM, *words)
+        return super().start()
 
     def ready(self):
-        def look():
-            assert self.process.poll() is None, self.log()[-2000:]
-            try:
-                return self.http("GET", "/health")[0] == 200
-            except OSError:
-                return False
-
-        until("the node being ready", look)
+        self.wait(self.is_healthy)
         return self
 
     def refusal(self):
@@ -87,26 +78,9 @@ class Node:
         assert self.start().process.wait(PATIENCE_SECONDS) != 0
         return self.log().splitlines()[-1]
 
-    def kill(self):
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait(PATIENCE_SECONDS)
-
-    def log(self):
-        return (self.folder / "log").read_text()
-
-    def http(self, method, path, body=b"", headers=None):
-        connection = http.client.HTTPSConnection(self.address, timeout=10, context=ssl._create_unverified_context())
-        try:
-            connection.request(method, path, body, headers or {})
-            response = connection.getresponse()
-            return response.status, response.read().decode()
-        finally:
-            connection.close()
+    def connect(self):
+        context = ssl._create_unverified_context()
+        return http.client.HTTPSConnection(self.address, timeout=self.request_timeout_seconds, context=context)
 
 
 class Cluster:
@@ -118,7 +92,7 @@ class Cluster:
 
     def node(self, flags=None):
         """A node that is not started."""
-        self.made.append(Node(self.folder / f"node{len(self.made)}", {**self.flags, **(flags or {})}))
+        self.made.append(ClosedNode(self.folder / f"node{len(self.made)}", {**self.flags, **(flags or {})}))
         return self.made[-1]
 
     def start(self, count, flags=None):
@@ -178,6 +152,8 @@ class Cluster:
 
     def grpc(self, key, path, message=b"", headers=None):
         """The status of a call, and its first answer. `message`: bytes, or a generator of them."""
+        import grpc  # only the suites that call this install it
+
         messages = iter([message]) if isinstance(message, bytes) else message
         node = self.nodes[0]
         with grpc.secure_channel(node.address, grpc.ssl_channel_credentials(self.ca.read_bytes())) as channel:

@@ -17,7 +17,8 @@ import urllib.request
 import nats
 import psycopg
 import trustme
-from served import free_ports, until
+
+from harness.nodes import reserve_port, until
 
 PASSWORD = "hunter2"
 parse = functools.partial(json.loads, parse_float=decimal.Decimal)
@@ -37,7 +38,7 @@ class Server:
 
     def __enter__(self):
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="watertable-sink-"))
-        [self.port] = free_ports(1)
+        self.port = reserve_port()
         self.ca, self.pem = self.folder / "ca.pem", self.folder / "server.pem"
         authority = trustme.CA()
         authority.cert_pem.write_to_path(self.ca)

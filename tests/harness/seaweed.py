@@ -7,8 +7,8 @@ import subprocess
 import boto3
 import botocore.config
 import botocore.exceptions
-from cluster import free_ports
-from served import until
+
+from harness.nodes import reserve_ports, until
 
 PORTS = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
 NOT_YET = (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError)
@@ -20,7 +20,7 @@ class Seaweed:
         keys = {"accessKey": os.environ["AWS_ACCESS_KEY_ID"], "secretKey": os.environ["AWS_SECRET_ACCESS_KEY"]}
         identity = {"name": "tests", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
         (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
-        ports = free_ports(len(PORTS))
+        ports = reserve_ports(len(PORTS))
         self.folder, self.endpoint, self.process = folder, f"http://127.0.0.1:{ports[0]}", None
         self.command = ["weed", "server", "-s3", f"-dir={folder}", f"-s3.config={folder}/s3.json"]
         self.command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3.port.iceberg=0"]

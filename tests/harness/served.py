@@ -1,13 +1,9 @@
-"""Nodes that tests start themselves, what they do with their tables, and guides that they follow."""
+"""Nodes that tests start themselves, with boto3 clients and helpers for tables and backups."""
 
 import contextlib
 import json
 import os
-import pathlib
-import re
-import signal
 import subprocess
-import sys
 import time
 import uuid
 
@@ -15,25 +11,16 @@ import boto3
 import botocore.config
 import botocore.exceptions
 import pytest
-from cluster import Node, free_ports
+
+from harness.nodes import TIMEOUT_SECONDS, Node, until
 
 PROGRAM = os.environ["WATERTABLE_PROGRAM"]
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-TIMEOUT_SECONDS = 120
 QUICK = ["--archive-interval", "100ms"]
 KEY = {
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
     "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
 }
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}
-
-
-def until(what, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(0.05)
-    return result
 
 
 @contextlib.contextmanager
@@ -57,23 +44,10 @@ def run(*words, code=0):
 
 class Served(Node):
     def __init__(self, folder, *flags):
-        super().__init__(PROGRAM, free_ports(1)[0], folder, None)
-        self.address, self.data = f"127.0.0.1:{self.port}", self.folder / "data"
-        self.command = [PROGRAM, "serve", "--listen", self.address, *map(str, flags)]
-        self.command += [] if "--memory" in flags else ["--data", str(self.data)]
+        super().__init__(PROGRAM, folder, *flags)
         config = botocore.config.Config(parameter_validation=False)
-        self.db, self.streams = (
-            boto3.client(service, endpoint_url=f"http://{self.address}", config=config)
-            for service in ("dynamodb", "dynamodbstreams")
-        )
-
-    def __enter__(self):
-        self.start()
-        self.wait(lambda: self.get("/ready")[0] == 200)
-        return self
-
-    def __exit__(self, *_):
-        self.kill()
+        self.db = boto3.client("dynamodb", endpoint_url=self.url, config=config)
+        self.streams = boto3.client("dynamodbstreams", endpoint_url=self.url, config=config)
 
     def restart(self, *flags):
         self.kill()
@@ -82,7 +56,7 @@ class Served(Node):
 
     def again(self, *flags):
         """The stopped node with other flags."""
-        self.command = [PROGRAM, "serve", "--listen", self.address, "--data", str(self.data), *map(str, flags)]
+        self.command = self.serve_command(PROGRAM, *flags)
         return self
 
     def run(self, *words, code=0):
@@ -159,34 +133,3 @@ def cluster(folder, *flags):
         nodes += [stack.enter_context(Served(folder / name, *flags, "--join", nodes[0].address)) for name in "23"]
         nodes[0].run("cluster", "status", "--wait", "--nodes", "3")
         yield nodes
-
-
-def follow_guide(page, section, folder, replacements=(), programs=(), **variables):
-    """Saves the blocks of a section that begin with a file's name, and runs its commands. Returns their output."""
-    text = (ROOT / "docs" / page).read_text().split(f"## {section}\n")[1].split("\n## ")[0]
-    ports = dict.fromkeys(re.findall(r"127\.0\.0\.1:[89]0\d\d", text))
-    replaced = {old: f"127.0.0.1:{port}" for old, port in zip(ports, free_ports(len(ports)), strict=True)}
-    for old, new in (replaced | dict(replacements)).items():
-        text = text.replace(old, new)
-    script = ""
-    for language, block in re.findall(r"```(\w+)\n(.*?)```", text, re.DOTALL):
-        if language == "sh":
-            script += block
-        elif name := re.match(r"(?:#|//) (\S+)\n", block):
-            (folder / name[1]).write_text(block)
-    (folder / "bin").mkdir()
-    for name, path in {"watertable": PROGRAM, **dict(programs)}.items():
-        (folder / "bin" / name).symlink_to(path)
-    env = os.environ | {"PATH": f"{folder}/bin:{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"} | variables
-    with open(folder / "output", "w") as output:
-        options = {"cwd": folder, "env": env, "stdout": output, "stderr": output, "start_new_session": True}
-        shell = subprocess.Popen(["bash", "-exc", script], stdin=subprocess.DEVNULL, **options)
-    try:
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            shell.wait(3 * TIMEOUT_SECONDS)
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(shell.pid, signal.SIGKILL)
-    output = (folder / "output").read_text()
-    assert shell.wait() == 0, output
-    return output

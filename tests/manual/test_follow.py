@@ -1,15 +1,22 @@
-"""The guides of the manual, followed literally. Only addresses are replaced."""
-
-import os
+"""The guides of docs/follow.md, followed literally. Only addresses are replaced."""
 
 import boto3
-from served import KEY, follow_guide, items
+import pytest
+from harness.guides import follow_guide
+from harness.moto import moto_server
+from harness.served import KEY, Served, items
 
 
-def test_a_sam_project_runs_with_its_functions_in_the_real_emulator(tmp_path):
-    programs = {"aws-lambda-rie": os.environ["WATERTABLE_EMULATOR"]}
-    output = follow_guide("templates.md", "A SAM project on a laptop", tmp_path, programs=programs)
-    assert "ada has spent 30" in output
+@pytest.fixture
+def node(tmp_path_factory):
+    with Served(tmp_path_factory.mktemp("node"), "--memory") as served:
+        yield served
+
+
+@pytest.fixture
+def moto():
+    with moto_server() as url:
+        yield url
 
 
 def test_moving_an_application(moto, node, tmp_path):

@@ -5,8 +5,10 @@ import re
 import secrets
 import subprocess
 
-from closed import Cluster
-from served import ROOT, Served, follow_guide
+from harness.closed import Cluster
+from harness.guides import follow_guide
+from harness.nodes import ROOT
+from harness.served import Served
 
 CHANGES = {'"by_customer"': '"by_client"', '"NEW_IMAGE"': '"NEW_AND_OLD_IMAGES"', "= 10": "= 20", '"blue"': '"red"'}
 

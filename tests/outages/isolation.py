@@ -5,9 +5,10 @@ import itertools
 import json
 import subprocess
 
-from faults import cut_links, preload
-from nodes import ENVIRONMENT, Cluster, Failure, wait_until
-from story import progress
+from harness.load.cluster import ENVIRONMENT, Cluster, wait_until
+from harness.load.faults import cut_links, preload
+from harness.load.story import progress
+from harness.nodes import Failure
 
 TABLE = "orders"
 TAIL = ("stream", "tail", TABLE, "--from", "trim-horizon")

@@ -1,6 +1,6 @@
 import pytest
 
-from closed import Cluster
+from harness.closed import Cluster
 
 
 @pytest.fixture(scope="session")

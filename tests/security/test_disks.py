@@ -16,7 +16,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from closed import ARN, until
+from harness.closed import ARN, until
 
 MARKER = "Zq7markerXv9"
 

@@ -11,7 +11,7 @@ import h2.events
 import pytest
 import trustme
 
-from closed import until
+from harness.closed import until
 
 NODES = "node.watertable.invalid"
 PLAIN = {"--encryption-key": None}

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from botocore.exceptions import ClientError
 
-from closed import ARN, PATIENCE_SECONDS, allow, code, document, until
+from harness.closed import ARN, PATIENCE_SECONDS, allow, code, document, until
 
 DENIED = "AccessDeniedException"
 

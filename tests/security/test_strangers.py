@@ -11,7 +11,7 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha import reflection_pb2
 
-from closed import ARN, allow, document, signed
+from harness.closed import ARN, allow, document, signed
 
 TABLE = "walked"
 KEY = {"id": {"S": "a"}}

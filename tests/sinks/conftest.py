@@ -1,17 +1,12 @@
 """A node, destinations and sinks. The tests with `opensearch` in their names are of the long tier."""
 
 import contextlib
-import json
-import pathlib
-import subprocess
-import sys
 
 import pytest
 from boto3.dynamodb.types import TypeDeserializer, TypeSerializer
-
-sys.path.append(str(pathlib.Path(__file__).parent.parent))
-from destinations import PASSWORD, Nats, OpenSearch, Postgres
-from served import PROGRAM, STREAM, Served, new_name, until
+from harness.destinations import PASSWORD, Nats, OpenSearch, Postgres
+from harness.served import STREAM, Served, new_name
+from harness.sinks import Sink
 
 
 @pytest.fixture(scope="session")
@@ -79,33 +74,6 @@ class Table:
 
 def by_id(items):
     return sorted(items, key=lambda item: item["id"])
-
-
-class Sink:
-    def __init__(self, path, nodes, words):
-        self.path = path
-        command = [PROGRAM, "sink", *words, "--endpoint", ",".join(node.address for node in nodes)]
-        with open(path, "w") as output:
-            self.process = subprocess.Popen(
-                [*map(str, command), "--output", "json", "--timeout", "30s"], stdout=output, process_group=0
-            )
-
-    def reports(self):
-        return [json.loads(line) for line in self.path.read_text().split("\n")[:-1]]
-
-    def reaches(self, *phases):
-        """Returns its next report with one of these."""
-        seen = len(self.reports())
-
-        def look():
-            assert self.process.poll() is None
-            return next((report for report in self.reports()[seen:] if report["phase"] in phases), None)
-
-        return until(f"the sink is {phases}", look)
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ import psycopg
 import pytest
 from botocore.exceptions import ClientError
 from conftest import Table, by_id
-from served import cluster, until
+from harness.nodes import until
+from harness.served import cluster
 
 ACCOUNTS = 40
 

@@ -1,7 +1,7 @@
 """Messages, and what a log cannot make up for."""
 
 from conftest import Table
-from served import new_name
+from harness.served import new_name
 
 
 def test_each_change_is_a_record_of_lambda_and_a_repeated_one_is_dropped(node, nats):

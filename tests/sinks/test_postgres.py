@@ -1,21 +1,14 @@
-"""Columns, names, connections, and the guide."""
+"""Columns, names and connections."""
 
 import datetime
 import random
-import re
 from decimal import Decimal
 
 import trustme
 from conftest import Table
-from destinations import PASSWORD, program
-from served import follow_guide, new_name, until
-
-
-def test_the_guide_leads_to_a_join(node, postgres, tmp_path):
-    replaced = {"postgres://me@localhost/shop": postgres.url.replace(f":{PASSWORD}", ""), "=secret": f"={PASSWORD}"}
-    programs = {"psql": program("psql")}
-    output = follow_guide("sinks.md", "A join in SQL", tmp_path, replaced, programs, WATERTABLE_ENDPOINT=node.address)
-    assert re.search(r"Ada +\| +42.5", output), output
+from harness.destinations import PASSWORD
+from harness.nodes import until
+from harness.served import new_name
 
 
 def test_columns_have_their_types_and_names_stay_names(node, postgres):

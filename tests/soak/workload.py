@@ -12,8 +12,8 @@ import threading
 import time
 
 import levels
-from closed import Cluster, until
-from destinations import Postgres
+from harness.closed import Cluster, until
+from harness.destinations import Postgres
 
 ACCOUNTS = 2000
 STEPS_PER_SECOND = 10

@@ -5,7 +5,8 @@ import secrets
 import shutil
 
 import pytest
-from served import Served, cluster, fails, items, run, until
+from harness.nodes import until
+from harness.served import Served, cluster, fails, items, run
 from test_storage import metric, stop
 
 KEPT = items(*"abcdefghijklmnop", text="x" * 2000)

@@ -5,7 +5,8 @@ import re
 import secrets
 import subprocess
 
-from served import STREAM, Served, items, until
+from harness.nodes import until
+from harness.served import STREAM, Served, items
 
 
 def metric(node, name):

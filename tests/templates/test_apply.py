@@ -4,8 +4,8 @@ import json
 
 import boto3
 import pytest
-from closed import Cluster
-from served import Served, items, new_name, run
+from harness.closed import Cluster
+from harness.served import Served, items, new_name, run
 
 TEMPLATE = """\
 Parameters:

@@ -4,8 +4,9 @@ import json
 
 import boto3
 import pytest
-from served import KEY, STREAM, Served, items, new_name, until
-from test_follow import Follower
+from harness.follower import Follower
+from harness.nodes import until
+from harness.served import KEY, STREAM, Served, items, new_name
 
 
 def table(name, *indexes, **properties):

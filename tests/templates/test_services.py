@@ -2,7 +2,7 @@
 
 import boto3
 import pytest
-from served import Served, fails
+from harness.served import Served, fails
 
 
 def client(node, service, key="local", secret="local"):

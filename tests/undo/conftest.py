@@ -2,14 +2,11 @@
 
 import datetime
 import json
-import pathlib
 import subprocess
-import sys
 
 import pytest
-
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-from served import PROGRAM, QUICK, TIMEOUT_SECONDS, cluster, moment, new_name
+from harness.nodes import TIMEOUT_SECONDS
+from harness.served import PROGRAM, QUICK, cluster, moment, new_name
 
 
 @pytest.fixture(scope="session")

@@ -4,16 +4,11 @@ import json
 import time
 
 import pytest
-from conftest import Table, item, mark
-from served import Served, follow_guide, until
+from conftest import Table, mark
+from harness.nodes import until
+from harness.served import Served
 
 BAD = '{"dynamodb.NewImage.n.N":["0"]}'
-
-
-def test_the_guide(nodes, tmp_path):
-    follow_guide("undo.md", "An incident", tmp_path, WATERTABLE_ENDPOINT=nodes[0].address)
-    expected = [item("rice", price=12), item("salt", price=3), item("tea", price=12)]
-    assert nodes[0].scan("products", ConsistentRead=True) == expected
 
 
 def test_a_good_write_between_bad_ones_is_a_conflict(table):

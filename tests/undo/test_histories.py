@@ -9,7 +9,7 @@ import threading
 
 import pytest
 from conftest import mark, text_of
-from served import until
+from harness.nodes import until
 
 SEEDS = range(*map(int, os.environ.get("UNDO_SEEDS", "0..2").split("..")))
 KEYS = 60

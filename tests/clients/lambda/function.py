@@ -14,6 +14,7 @@ import sys
 import tempfile
 
 import session
+from harness.nodes import reserve_ports
 from session import NODES_DIE, until
 
 DYNAMODB = session.client("dynamodb")
@@ -44,8 +45,7 @@ def emulator(folder):
     """The emulator with the runtime and the handler: its process, and the address of the function."""
     (folder / "function.py").write_text(HANDLER)
     (folder / "calls").touch()
-    with socket.create_server(("127.0.0.1", 0)) as invoke, socket.create_server(("127.0.0.1", 0)) as runtime:
-        port, runtime_port = invoke.getsockname()[1], runtime.getsockname()[1]
+    port, runtime_port = reserve_ports(2)
     command = [sys.argv[1], f"--runtime-interface-emulator-address=127.0.0.1:{port}"]
     command += [f"--runtime-api-address=127.0.0.1:{runtime_port}", sys.executable, "-m", "awslambdaric", "function.handler"]
     variables = os.environ | {"LAMBDA_TASK_ROOT": str(folder), "PYTHONPATH": str(folder)}

@@ -4,9 +4,10 @@ import collections
 import contextlib
 import itertools
 
-from load import ACCOUNTS, INDEX, ITEMS, SESSIONS, TABLES
-from nodes import Failure, wait_until
-from readers import change_of
+from harness.load.cluster import wait_until
+from harness.load.readers import change_of
+from harness.load.writers import ACCOUNTS, INDEX, ITEMS, SESSIONS, TABLES
+from harness.nodes import Failure
 
 
 def expect_equal(what, found, expected):

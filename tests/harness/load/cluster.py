@@ -1,20 +1,20 @@
-"""Nodes on the loopback address, and the two ways to talk to them: the command line, and DynamoDB's protocol."""
+"""A cluster whose nodes come and go, and the two ways to talk to it: the command line, and DynamoDB's protocol."""
 
-import contextlib
+import functools
 import http.client
 import itertools
 import json
 import math
 import os
-import socket
 import subprocess
 import time
 import uuid
 
+from harness.nodes import POLL_SECONDS, Failure, Node, until
+
 # Only a run that has failed waits this long. It is less than the three minutes in which a repeated call counts once.
 TIMEOUT_SECONDS = 150
 ATTEMPT_TIMEOUT_SECONDS = 20
-POLL_SECONDS = 0.05
 NODES_MAX = 5
 
 # The user's endpoint, keys and settings must not reach the programs.
@@ -27,58 +27,36 @@ AUTHORIZATION = (
 )
 
 
-class Failure(Exception):
-    """The cluster did not do what it promises."""
-
-
 class Rejected(Failure):
     """A call was answered with an error that repeating it does not cure."""
 
 
-def wait_until(what, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Failure(f"waited {TIMEOUT_SECONDS} s in vain until {what}")
-        time.sleep(POLL_SECONDS)
+wait_until = functools.partial(until, seconds=TIMEOUT_SECONDS)
 
 
-class Node:
+class Member(Node):
+    """A node whose program may change from one start to the next. Its number is its id in the cluster."""
+
+    timeout_seconds = TIMEOUT_SECONDS
+    request_timeout_seconds = ATTEMPT_TIMEOUT_SECONDS
+    inherited_variables = ENVIRONMENT
+
     def __init__(self, number, folder):
-        # Linux lets the node listen on a port that this socket has bound without listening, and gives the port to no
-        # other program, not even while the node is down.
-        self.reservation = socket.socket()
-        self.reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.reservation.bind(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
-        self.number, self.name = number, f"node {number}"
-        self.data, self.log = folder / f"node{number}", folder / f"node{number}.log"
-        self.flags, self.process = [], None
-        self.variables = {}
+        super().__init__(program=None, folder=folder / f"node{number}")
+        self.number = number
+        self.name = f"node {number}"
+        self.flags = []
 
     def start(self, program):
-        command = [program.path, "serve", "--listen", self.address, "--data", self.data, *self.flags]
-        variables = ENVIRONMENT | self.variables
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.command = self.serve_command(program.path, *self.flags)
+        return super().start()
 
     def is_ready(self):
-        with contextlib.closing(
-            http.client.HTTPConnection(self.address, timeout=ATTEMPT_TIMEOUT_SECONDS)
-        ) as connection:
-            connection.request("GET", "/ready")
-            return connection.getresponse().status == 200
-
-    def kill(self):
-        process, self.process = self.process, None
-        if process:
-            process.kill()
-            process.wait()
+        """Raises if there is no response: a node that is not ready must say so."""
+        return self.http("GET", "/ready")[0] == 200
 
     def stop(self):
-        self.process.terminate()
-        wait_until(f"{self.name} stops after SIGTERM", lambda: self.process.poll() is not None)
-        code, self.process = self.process.returncode, None
+        code = super().stop()
         if code != 0:
             raise Failure(f"{self.name} stopped with exit code {code} after SIGTERM")
 
@@ -87,7 +65,7 @@ class Cluster:
     def __init__(self, folder, flags):
         self.flags, self.turns = flags, itertools.count()
         # The members, and the nodes that may join later.
-        self.nodes, self.spares = [], [Node(number, folder) for number in range(1, NODES_MAX + 1)]
+        self.nodes, self.spares = [], [Member(number, folder) for number in range(1, NODES_MAX + 1)]
 
     def add(self, program):
         """Starts a node, and waits until it has joined: so its number is its id."""
@@ -103,16 +81,14 @@ class Cluster:
             self.run(program, "cluster", "remove", str(node.number))
         finally:
             node.kill()
-            node.reservation.close()
 
     def close(self):
         for node in self.nodes + self.spares:
             node.kill()
-            node.reservation.close()
 
     def check_alive(self):
         for node in self.nodes:
-            if node.process and node.process.poll() is not None:
+            if node.has_ended_by_itself():
                 raise Failure(f"{node.name} ended by itself, with exit code {node.process.returncode}")
 
     def command(self, program, *arguments, later_nodes=()):

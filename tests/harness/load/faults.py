@@ -7,7 +7,7 @@ import socket
 import subprocess
 import sys
 
-from programs import UsageError
+from harness.load.programs import UsageError
 
 FOR_EVER_MS = 10**9
 

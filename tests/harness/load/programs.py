@@ -7,7 +7,11 @@ import shutil
 import subprocess
 import tomllib
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+from harness.nodes import ROOT
+
+# The commit of each release, oldest first.
+RELEASES = {"0.2": "999931f", "0.3": "a373449", "0.4": "b4cc58f5"}
+LATEST_RELEASE = list(RELEASES)[-1]
 
 
 class UsageError(Exception):
@@ -38,8 +42,9 @@ def git(*arguments):
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=True).stdout
 
 
-def build_release(commit):
-    """Builds the commit in target/upgrade, where only its program is kept for the next time."""
+def build_release(release):
+    """Builds a release or a commit in target/upgrade, where only its program is kept for the next time."""
+    commit = RELEASES.get(release, release)
     try:
         name = git("rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").decode().strip()
     except subprocess.CalledProcessError as error:

@@ -6,7 +6,8 @@ import json
 import subprocess
 import threading
 
-from nodes import ENVIRONMENT, POLL_SECONDS, Failure
+from harness.load.cluster import ENVIRONMENT
+from harness.nodes import POLL_SECONDS, Failure
 
 # What all readers get of a record.
 Change = collections.namedtuple("Change", "key sequence_number image")

@@ -1,4 +1,4 @@
-"""What the tests in this folder share: a cluster under load, with readers of all kinds, its checks, and the report."""
+"""What upgrades, growth and outages share: a cluster under load, readers of all kinds, the checks, and the report."""
 
 import contextlib
 import json
@@ -9,10 +9,11 @@ import sys
 import tempfile
 import time
 
-from checks import Checks
-from load import KINDS, TABLES, Load, create_tables
-from nodes import Cluster, Failure, wait_until
-from readers import Consumer, ShardReader, Trigger
+from harness.load.checks import Checks
+from harness.load.cluster import Cluster, wait_until
+from harness.load.readers import Consumer, ShardReader, Trigger
+from harness.load.writers import KINDS, TABLES, Load, create_tables
+from harness.nodes import Failure
 
 STARTED = time.monotonic()
 

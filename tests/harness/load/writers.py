@@ -9,7 +9,8 @@ import threading
 import time
 import uuid
 
-from nodes import Failure, Rejected, wait_until
+from harness.load.cluster import Rejected, wait_until
+from harness.nodes import Failure
 
 ITEMS, ACCOUNTS, SESSIONS = TABLES = ("items", "accounts", "sessions")
 INDEX = "by-colour"

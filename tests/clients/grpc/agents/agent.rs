@@ -1,1 +1,0 @@
-../../../grpc/agents/agent.rs

@@ -1,0 +1,1 @@
+"""A cluster under load, its readers and its checks. These modules need only the standard library."""

@@ -1,0 +1,1 @@
+"""The parts of `tests/run`. They need only the standard library."""
