@@ -172,7 +172,7 @@ test("a trigger is made, fails, is seen to fail, and what it gave up is delivere
     await page.goto(place("#/tables/jobs"));
     await page.getByRole("button", { name: "Manage stream" }).click();
     await page.getByRole("button", { name: "Turn off…" }).click();
-    await page.getByText("These get what is recorded").waitFor();
+    await page.getByText("These readers get the existing records").waitFor();
     await stage.browser.picture(page, "turn-off");
     await page.getByRole("dialog").getByRole("link", { name: target.url }).click();
     await page.getByRole("heading", { name: target.url }).waitFor();
