@@ -4,7 +4,7 @@
 //! from them (`snapshot`, `increment`), and they are looked for (`audit`) or all read (`verify`). `merging` and `moving` rewrite
 //! them. `backups` does a node's work on the archive.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod audit;
 mod envelope;

@@ -3,7 +3,7 @@
 //! Requests are encoded before the clock runs (`requests`). Many clients share one connection (`clients`). The report
 //! includes the load of the machine (`report`), because a figure means nothing without it.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod arguments;
 mod clients;

@@ -36,7 +36,7 @@
 //!
 //! Deliberately absent: splitting of large batches, caches of items.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod access;
 mod backups;

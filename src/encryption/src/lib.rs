@@ -19,7 +19,7 @@
 //!
 //! Pure but for the random numbers, which are an argument. `runtime` reads the master key and stores the others.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod keys;
 mod sealer;

@@ -1,6 +1,6 @@
 //! The modules of a node: its replicas, their maintenance, the readers of their logs, and the operations on them.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 pub mod backups;
 pub mod controller;

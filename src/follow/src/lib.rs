@@ -14,7 +14,7 @@
 //! - Records are applied after the whole scan, and a shard's after its parent's. So an item ends as its last record says.
 //! - A copy is promoted only with a [`Proof`]. Empty pages are none: DynamoDB may return any number of them before a record.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod item;
 mod machine;

@@ -15,7 +15,7 @@
 //! Deliberately absent: binary Ion, `.xls` and `.ods` (their readers hold a whole sheet in memory), and access to S3: `ImportTable`
 //! fetches its files elsewhere, and reads them by AWS's rules (`strict`).
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod buffer;
 mod compression;

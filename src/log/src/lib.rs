@@ -62,7 +62,7 @@
 //! last segment, trimmed or not.
 //! The in-memory index takes about 80 bytes per group and segment, and 24 bytes per frame in unsealed segments.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod commit;
 mod compact;

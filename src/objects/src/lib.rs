@@ -3,7 +3,7 @@
 //!
 //! Paths have segments that are separated by `/`. None is empty, `.` or `..`, so a path cannot lead out of its store.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod bucket;
 mod directory;

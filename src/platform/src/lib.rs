@@ -5,7 +5,7 @@
 //! Syncs need no code here. On macOS `fsync` leaves data in the drive's cache, but the standard library's `sync_data` and
 //! `sync_all` use `F_FULLFSYNC` there, and the log and all storage engines sync through those.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 #![expect(unsafe_code, reason = "the standard library does not know these calls")]
 
 #[cfg(target_vendor = "apple")]

@@ -36,7 +36,7 @@
 //!
 //! Deliberately absent: evaluation, streams, placement, and snapshots built by openraft.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod backlog;
 mod backoff;

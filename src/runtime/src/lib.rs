@@ -7,7 +7,7 @@
 //! - The node's time is not that of the machine's clock, which may jump (`clock`, `time`).
 //! - Every task has a name and an owner, which notices when one of them panics (`tasks`).
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod clock;
 mod data_key;

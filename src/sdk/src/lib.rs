@@ -7,7 +7,7 @@
 //!
 //! AWS's own crates are not used because they take longer to build than the rest of the libraries together.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod client;
 mod credentials;

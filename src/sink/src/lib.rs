@@ -13,7 +13,7 @@
 //!
 //! A further destination is a file in `destination`, and a [`Kind`].
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod address;
 mod buffer;

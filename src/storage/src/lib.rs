@@ -48,7 +48,7 @@
 //! Deliberately absent: secondary indexes, expiry, counters of items, a keyspace for each table or group (its
 //! write buffers would cost memory by the thousand, and a split would move data).
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod aside;
 mod batch;

@@ -3,7 +3,7 @@
 //! `yaml` and `json` read a `document`, `loops` unrolls it, `evaluate` has the intrinsic functions, and `tables` and `triggers` know the resources. Only
 //! what these need is evaluated, so the rest of a template may use anything.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod document;
 mod evaluate;

@@ -9,14 +9,19 @@
 //! - Control characters in names and values are printed as escapes (`escape`).
 //! - If the reader of the output goes away (`| head`), the program ends without an error.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 pub mod error;
 pub mod escape;
+pub mod filters;
+pub mod flags;
 pub mod global;
 pub mod json;
 pub mod key;
 pub mod output;
+pub mod placeholders;
+pub mod shape;
+pub mod ticker;
 pub mod time;
 pub mod view;
 

@@ -1,5 +1,5 @@
 //! What nodes and clients share: messages and connections.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 pub mod rpc;
