@@ -26,6 +26,7 @@ use watertable_core::{
     delivery::{Destination, InertSettings, Settings, TIMEOUT_MS_MAX},
     model::format,
     stream::StreamArn,
+    tree::CollectTree,
 };
 use watertable_engine::{
     feeds::TriggerDefinition,
@@ -208,9 +209,11 @@ async fn tags(
         Method::GET => return Ok((200, json!({ "Tags": trigger.tags }))),
         Method::POST => {
             let Tagged { tags } = read(body)?;
-            tags.into_iter().map(|(key, value)| (key, Some(value))).collect()
+            tags.into_iter().map(|(key, value)| (key, Some(value))).collect_tree()
         }
-        Method::DELETE => query_parameters(query, "tagKeys").into_iter().map(|key| (key, None)).collect(),
+        Method::DELETE => {
+            query_parameters(query, "tagKeys").into_iter().map(|key| (key, None)).collect_tree()
+        }
         _ => {
             return Err(Exception("ResourceNotFoundException", 404, "there is no such operation".to_owned()));
         }

@@ -5,7 +5,7 @@
 //! that it awaits. So functions that others build upon return a `BoxFuture`: `node::start`, `server::start`, what the
 //! router does, tasks.
 
-#![cfg_attr(not(test), warn(unreachable_pub, clippy::too_many_lines))]
+#![cfg_attr(not(test), warn(unreachable_pub))]
 
 pub mod access;
 pub mod archive;
@@ -19,4 +19,5 @@ pub mod partition;
 pub mod planner;
 pub mod search;
 pub mod stream;
+pub mod tree;
 pub mod undo;

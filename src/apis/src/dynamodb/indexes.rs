@@ -8,6 +8,7 @@ use watertable_core::{
     model::{AttributeName, Corrupt, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
     partition::{IndexLocation, IndexSize},
     stream::table_arn,
+    tree::CollectTree,
 };
 use watertable_engine::{
     node::Error,
@@ -319,7 +320,7 @@ pub(super) fn check_all_booked(updates: &[GlobalSecondaryIndexUpdate], table: &T
 
 pub(super) fn definitions_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
     let keys: BTreeMap<&AttributeName, KeyType> =
-        key_attributes(table).map(|key| (&key.name, key.kind)).collect();
+        key_attributes(table).map(|key| (&key.name, key.kind)).collect_tree();
     object.objects("AttributeDefinitions", keys, |object, (name, kind)| {
         object.text("AttributeName", name.as_str());
         object.text("AttributeType", kind.type_name());

@@ -6,6 +6,7 @@ use watertable_core::{
     model::{AttributeName, Corrupt, json::Object},
     partition::IndexSize,
     stream::{StreamArn, label_of, table_arn},
+    tree::CollectTree,
 };
 use watertable_engine::{
     guard::Guarded,
@@ -152,7 +153,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
                 .transpose()?,
             encryption: request.encryption.map(encryption).transpose()?,
             tags: request.tags.map(tags).transpose()?.unwrap_or_default(),
-            policies: policy.map(|policy| (None, policy)).into_iter().collect(),
+            policies: policy.map(|policy| (None, policy)).into_iter().collect_tree(),
             ..Options::default()
         },
     };

@@ -17,6 +17,7 @@ use crate::model::{
     TableName, format,
     id::{NodeId, TableId},
 };
+use crate::tree::CollectTree;
 
 /// Most consumers of one table. Our limit.
 pub(crate) const CONSUMERS_PER_TABLE_MAX: usize = 50;
@@ -223,7 +224,7 @@ impl Consumer {
 
     /// Assigns the shards to members: evenly, and moving as few as possible.
     fn assign(&mut self, table: &Table) {
-        let readable: BTreeSet<ShardKey> = self.readable_shards(table).into_iter().collect();
+        let readable: BTreeSet<ShardKey> = self.readable_shards(table).into_iter().collect_tree();
         // All shards of a consumer have the same upper half of the epoch, new shards too.
         let incarnation = self.shards.values().next().map_or(0, |state| state.epoch >> 32 << 32);
         for shard in &readable {
@@ -232,7 +233,7 @@ impl Consumer {
             }
         }
         let mut assigned: BTreeMap<u64, Vec<ShardKey>> =
-            self.members.keys().map(|member| (*member, Vec::new())).collect();
+            self.members.keys().map(|member| (*member, Vec::new())).collect_tree();
         let mut unassigned = Vec::new();
         for (shard, state) in &self.shards {
             let assignee =
@@ -245,7 +246,7 @@ impl Consumer {
         }
         rebalance(&mut assigned, unassigned, readable.len());
         let pairs = assigned.iter().flat_map(|(member, shards)| shards.iter().map(|it| (*it, *member)));
-        let assignees: BTreeMap<ShardKey, u64> = pairs.collect();
+        let assignees: BTreeMap<ShardKey, u64> = pairs.collect_tree();
         for (shard, state) in &mut self.shards {
             state.assignee = assignees.get(shard).copied();
             let is_held = state.owner.is_some_and(|owner| self.members.contains_key(&owner));
@@ -416,7 +417,7 @@ impl Catalog {
             let epoch = incarnation + if resumes { u64::from(ENDED_BY_FIRST_OWNER) + 1 } else { 0 };
             let initial = |position| ConsumerShard { epoch, owner: None, assignee: None, position };
             consumer.shards =
-                positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect();
+                positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect_tree();
             consumer.streams = streams.unwrap_or(consumer.streams);
         }
         consumer.transactions |= transactions;
@@ -437,7 +438,7 @@ impl Catalog {
     /// Assigns new shards, and removes the state of streams and tables that are gone.
     pub(super) fn follow_tables(&mut self, before: &Self) {
         let mut tables: BTreeSet<TableId> =
-            self.tables.changes_since(&before.tables).into_iter().map(|(table, _)| *table).collect();
+            self.tables.changes_since(&before.tables).into_iter().map(|(table, _)| *table).collect_tree();
         tables.extend(
             self.consumers.changes_since(&before.consumers).into_iter().map(|((table, _), _)| *table),
         );

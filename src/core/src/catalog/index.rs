@@ -16,6 +16,7 @@ use crate::model::{
     AttributeName, Expiry, Index, IndexLocation, IndexSchema, Indexes, TableName,
     id::{GroupId, NodeId, TableId},
 };
+use crate::tree::CollectTree;
 
 /// The number of global indexes that a table may have. Source: Amazon DynamoDB Developer Guide, "Quotas in Amazon
 /// DynamoDB".
@@ -127,7 +128,7 @@ impl Table {
         };
         let expiry = self.expiry.clone();
         let expiry = expiry.map(|(attribute, generation)| Expiry { attribute, generation, first_hash });
-        let all = Arc::new(self.indexes.iter().map(known).collect());
+        let all = Arc::new(self.indexes.iter().map(known).collect_tree());
         Indexes { revision: self.index_revision, all, expiry, history: self.archiving.history }
     }
 

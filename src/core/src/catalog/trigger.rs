@@ -16,6 +16,7 @@ use crate::model::{
     id::{NodeId, TableId, TriggerId},
 };
 use crate::stream::Cursor;
+use crate::tree::CollectTree;
 
 /// Most triggers of one table. Our limit: each reads the table's streams by itself.
 pub(crate) const TRIGGERS_PER_TABLE_MAX: usize = 20;
@@ -442,7 +443,7 @@ impl Catalog {
             created_ms: new.now_ms,
             updated_ms: new.now_ms,
             revision: 0,
-            shards: shards.collect(),
+            shards: shards.collect_tree(),
             tags: new.tags,
             lost_ms: None,
         };

@@ -10,6 +10,7 @@ use crate::{
         id::{GroupId, NodeId, TableId},
     },
     stream::CLOCK_OFFSET_MS_MAX,
+    tree::CollectTree,
 };
 
 /// Maximum number of names in a sentence; the others are only counted.
@@ -296,7 +297,7 @@ impl Describer<'_> {
             .flat_map(|(one, it)| it.cut_off.iter().map(move |other| (*one.min(other), *one.max(other))));
         let pairs: BTreeSet<_> = pairs
             .filter(|(one, other)| self.view.alive.contains(one) && self.view.alive.contains(other))
-            .collect();
+            .collect_tree();
         let describe = |(one, other)| {
             let text = format!("{} and {} do not reach each other.", self.name(one), self.name(other));
             finding(

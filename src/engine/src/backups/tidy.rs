@@ -10,6 +10,7 @@ use watertable_core::{
         archive::{Archive, ArchiveCommand},
     },
     model::id::{GroupId, HistoryId},
+    tree::CollectTree,
 };
 use watertable_objects::{Error, PAGE_OBJECTS, Store};
 
@@ -39,7 +40,7 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
                     seen.get(key) == Some(version) || catalog.archive.open_history(key.0).is_some()
                 })
                 .collect();
-            seen = unswept.collect();
+            seen = unswept.collect_tree();
             for batch in due.chunks(100) {
                 let mut swept = Vec::new();
                 for (key, version) in batch {

@@ -20,6 +20,7 @@ use watertable_core::{
         DECISION_RETENTION_MS, Decision, Space, TransactionAttempt, TransactionStep, is_old_decision,
         range_of,
     },
+    tree::CollectTree,
 };
 
 use super::scan::scan;
@@ -56,7 +57,7 @@ async fn finish_all(node: &Node) {
             .await
             .into_iter()
             .flatten()
-            .collect();
+            .collect_tree();
     }
 }
 

@@ -7,6 +7,7 @@ use watertable_core::{
     catalog::{Assignment, Command, MoveCommand, SplitCommand},
     model::format,
     planner::{SplitStep, StepState},
+    tree::CollectTree,
 };
 
 use crate::node::{Error, Node};
@@ -53,7 +54,8 @@ async fn step(node: &Node) -> Result<bool, Error> {
     for SplitStep { group, cuts, reason, .. } in plan.splits.iter().filter(|it| it.state == StepState::Ready)
     {
         tracing::info!(group = group.0, reason = reason.map(|it| it.name()), "requesting a split");
-        let request = SplitCommand::Request { cuts: [(*group, cuts.clone())].into(), reason: *reason };
+        let cuts = [(*group, cuts.clone())].into_iter().collect_tree();
+        let request = SplitCommand::Request { cuts, reason: *reason };
         node.command(Command::Split(request)).await?;
     }
     Ok(plan.steps.is_empty() && plan.splits.is_empty())

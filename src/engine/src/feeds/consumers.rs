@@ -27,6 +27,7 @@ use watertable_core::{
         TableName, format,
         id::{NodeId, TableId},
     },
+    tree::CollectTree,
 };
 
 use self::{
@@ -133,7 +134,7 @@ impl Feeds {
     /// A consumer's positions in all shards, as text that clients can start from.
     pub(crate) fn position(&self, table: TableId, consumer: &Consumer) -> String {
         let positions = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
-        let position = TablePosition { table, positions: positions.collect() };
+        let position = TablePosition { table, positions: positions.collect_tree() };
         position.seal(&self.node.catalog().secret)
     }
 
@@ -173,7 +174,7 @@ impl Feeds {
             positions: starts
                 .into_iter()
                 .map(|(shard, start)| (shard, ShardPosition::At(start.cursor())))
-                .collect(),
+                .collect_tree(),
             now_ms: self.node.now_ms(),
             transactions: false,
             is_exclusive: false,
@@ -278,7 +279,7 @@ impl Feeds {
             true => ShardPosition::Copying { after: None, next: start.cursor() },
             false => ShardPosition::At(start.cursor()),
         };
-        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(shard, start))).collect()))
+        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(shard, start))).collect_tree()))
     }
 
     fn saved_positions(&self, table: &Table, options: &OpenConsumer) -> Result<(Streams, Positions), Error> {

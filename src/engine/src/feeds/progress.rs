@@ -28,6 +28,7 @@ use watertable_core::{
         id::{GroupId, TriggerId},
     },
     partition::{Checkpoint, Control, ReaderId},
+    tree::CollectTree,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -270,5 +271,5 @@ fn readers_of(catalog: &Catalog, replica: &Replica) -> BTreeSet<u128> {
     });
     let triggers =
         triggers.map(|trigger| trigger_reader(catalog, trigger.id, ShardKey { stream_ms: 0, group }).id);
-    triggers.chain(consumers).collect()
+    triggers.chain(consumers).collect_tree()
 }

@@ -28,6 +28,7 @@ use watertable_core::{
         id::{GroupId, TriggerId},
     },
     stream::{ShardId, Start, StreamArn},
+    tree::CollectTree,
 };
 
 use self::{failures::FailedRecord, function::Caller};
@@ -75,7 +76,7 @@ pub(super) async fn run(feeds: Feeds) {
 fn concerns_triggers(new: &Catalog, old: &Catalog) -> bool {
     let tables = new.tables.changes_since(&old.tables).into_iter().map(|(table, _)| *table);
     let partitions = new.partitions.changes_since(&old.partitions).into_iter().filter_map(|(_, it)| it);
-    let changed: BTreeSet<_> = tables.chain(partitions.map(|partition| partition.table)).collect();
+    let changed: BTreeSet<_> = tables.chain(partitions.map(|partition| partition.table)).collect_tree();
     !new.triggers.is_same(&old.triggers) || new.triggers.values().any(|it| changed.contains(&it.table))
 }
 

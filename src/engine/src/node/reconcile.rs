@@ -24,6 +24,7 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered}
 use watertable_core::{
     catalog::{Catalog, Command, MoveCommand, Partition, Stream, Table},
     model::{format, id::GroupId},
+    tree::CollectTree,
 };
 use watertable_raft::Timing;
 
@@ -263,7 +264,7 @@ impl Reconciler {
 
     fn delete(&mut self, groups: BTreeSet<GroupId>) {
         if !groups.is_empty() {
-            let removals = groups.iter().map(|group| (*group, self.deleting[group])).collect();
+            let removals = groups.iter().map(|group| (*group, self.deleting[group])).collect_tree();
             self.has_old_keys = true;
             self.add_job(groups, removal::delete(self.node.clone(), removals));
         }

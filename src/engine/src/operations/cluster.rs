@@ -10,6 +10,7 @@ use watertable_core::{
         id::{GroupId, NodeId},
     },
     planner::Plan,
+    tree::CollectTree,
 };
 
 use crate::{
@@ -68,7 +69,7 @@ pub async fn plan(caller: &Guarded) -> Result<(Plan, BTreeMap<GroupId, TableName
     let name_of =
         |group| Some((group, catalog.tables.get(&catalog.partitions.get(&group)?.table)?.name.clone()));
     let groups = plan.steps.iter().map(|it| it.assignment.group).chain(plan.splits.iter().map(|it| it.group));
-    let names = groups.filter_map(name_of).collect();
+    let names = groups.filter_map(name_of).collect_tree();
     Ok((plan, names))
 }
 

@@ -5,6 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use watertable_core::model::codec;
+use watertable_core::tree::CollectTree;
 use watertable_import::{Column, Duplicates, Entry, Event, Limits, Options, Source};
 
 use super::{invalid, tables};
@@ -49,7 +50,7 @@ pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) 
     let table = tables::look_up(caller, &options.table).await?;
     let index_keys =
         table.indexes.values().flat_map(|index| index.schema.partition.iter().chain(&index.schema.sort));
-    let index_keys = index_keys.map(|key| (key.name.to_string(), key.kind)).collect();
+    let index_keys = index_keys.map(|key| (key.name.to_string(), key.kind)).collect_tree();
     let options = Options { key: Some(table.key_schema), index_keys, limits: Limits::UPLOAD, ..options };
     caller
         .aside(async move {

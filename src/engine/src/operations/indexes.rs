@@ -13,6 +13,7 @@ use watertable_core::{
         AttributeName, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, TableName, id::GroupId,
     },
     partition::{IndexLocation, IndexSize, LOCAL_INDEXES_MAX, table_and_hash},
+    tree::CollectTree,
 };
 
 use super::{
@@ -260,12 +261,12 @@ pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexS
     });
     let (sizes, copied) = futures::join!(sizes, join_all(copied));
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-    let copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect();
+    let copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect_tree();
     let stats = |name: &String| IndexStats {
         size: sizes.get(name).copied(),
         copied_percent: copied.get(name).copied(),
     };
-    table.indexes.keys().map(|name| (name.clone(), stats(name))).collect()
+    table.indexes.keys().map(|name| (name.clone(), stats(name))).collect_tree()
 }
 
 /// Which part of a partition's older items is in an index, as one partition of that knows it: 0 to 1. Items are copied in

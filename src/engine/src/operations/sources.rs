@@ -12,6 +12,7 @@ use watertable_core::{
     },
     model::{TableName, id::HistoryId},
     stream::{CLOCK_OFFSET_MS_MAX, label_of},
+    tree::CollectTree,
 };
 
 use super::{
@@ -102,7 +103,7 @@ async fn choose(node: &Node, query: SourceQuery) -> Result<Sources, Error> {
     let choose = |unreadable| {
         node.catalog().choose_sources(&SourceQuery { unreadable, now_ms: node.now_ms(), ..query.clone() })
     };
-    let chosen = match choose([(String::new(), NOT_READ.to_owned())].into()) {
+    let chosen = match choose([(String::new(), NOT_READ.to_owned())].into_iter().collect_tree()) {
         Err(NoSource::Unreadable(_)) => None,
         Err(_) if query.window.is_some() => None,
         chosen => Some(chosen),
@@ -112,7 +113,7 @@ async fn choose(node: &Node, query: SourceQuery) -> Result<Sources, Error> {
         None => {
             let unreadable = discover(node, true).await?.unreadable.into_iter();
             let of_tables = unreadable.filter(|((_, kind), _)| *kind == ManifestKind::Tables);
-            choose(of_tables.map(|((folder, _), why)| (folder, why)).collect::<BTreeMap<_, _>>())
+            choose(of_tables.map(|((folder, _), why)| (folder, why)).collect_tree::<BTreeMap<_, _>>())
         }
     };
     chosen.map_err(|(NoSource::Refused(refusal) | NoSource::Unreadable(refusal))| refusal.into())
@@ -140,7 +141,7 @@ async fn with_moments(node: &Node, sources: Vec<Source>) -> Result<Vec<PlannedTa
     let newest_ms =
         |limit_ms| moments.iter().filter_map(|moment| moment.ok()).filter(|ms| *ms <= limit_ms).max();
     let present: BTreeMap<HistoryId, Result<u64, u64>> =
-        in_use.into_iter().zip(moments.iter().copied()).collect();
+        in_use.into_iter().zip(moments.iter().copied()).collect_tree();
     let catalog = node.catalog();
     let plan = |Source { table, history: window, time_ms }: Source| {
         let is_ahead = present.get(&window).is_some_and(|moment| moment.is_ok_and(|ms| ms > true_ms_max));

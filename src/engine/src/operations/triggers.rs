@@ -10,6 +10,7 @@ use watertable_core::{
     delivery::{Destination, Settings},
     model::id::{NodeId, TriggerId},
     stream::{SequenceNumber, ShardId, StreamArn},
+    tree::CollectTree,
 };
 
 use super::tables;
@@ -196,7 +197,7 @@ pub fn tags_of_name(name: String) -> Result<BTreeMap<String, String>, Error> {
             "the name of a trigger has 1 to {NAME_LEN_MAX} letters, digits and _.-"
         )));
     }
-    Ok((!name.is_empty()).then(|| (NAME_TAG.to_owned(), name)).into_iter().collect())
+    Ok((!name.is_empty()).then(|| (NAME_TAG.to_owned(), name)).into_iter().collect_tree())
 }
 
 /// The last calls of a trigger's function, newest first.

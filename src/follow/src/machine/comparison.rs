@@ -13,6 +13,8 @@ use std::{
     num::NonZero,
 };
 
+use watertable_core::tree::CollectTree;
+
 use super::{Failure, Machine, Now, Pace, Poll, Request, Response, Side, Slot, Task, Ticket, unexpected};
 use crate::{
     Error, Key,
@@ -192,7 +194,7 @@ impl Comparison {
 
     pub(super) fn result(&self) -> Compared {
         let differences =
-            self.mismatches.iter().map(|(key, mismatch)| (key.clone(), mismatch.difference)).collect();
+            self.mismatches.iter().map(|(key, mismatch)| (key.clone(), mismatch.difference)).collect_tree();
         Compared { differences, is_cut_short: self.is_cut_short(), ..self.result.clone() }
     }
 

@@ -6,6 +6,8 @@ use std::{
     num::NonZero,
 };
 
+use watertable_core::tree::CollectTree;
+
 use super::{
     Failure, Now, Pace, Page, Request, Response, Slot, SourceState, Task,
     lineage::{Found, Listed, Listing, find_new},
@@ -326,8 +328,11 @@ impl Replication {
     fn on_listed(&mut self, listed: &Listed, source: SourceState, now: Now) {
         self.is_listed = true;
         self.retention_ms = self.origin.retention_ms.min(source.retention_ms);
-        let known =
-            self.shards.iter().map(|(id, shard)| (id.as_str(), shard.progress.parent.as_deref())).collect();
+        let known = self
+            .shards
+            .iter()
+            .map(|(id, shard)| (id.as_str(), shard.progress.parent.as_deref()))
+            .collect_tree();
         let Found { shards, orphans } = find_new(&listed.shards, &known, &self.origin.leaves);
         for id in shards {
             let parent = listed.shards[&id].parent.clone();
@@ -477,11 +482,11 @@ impl Replication {
                 .map_or(now.source_ms.saturating_sub(self.origin.began_ms), |(_, lag_ms)| *lag_ms),
             confirmed: self.is_confirming() && self.is_whole(),
             may_have_gap: self.shards.values().any(|shard| !shard.progress.is_whole),
-            shard_lag_ms: lags.into_iter().take(REPORTED_MAX).collect(),
+            shard_lag_ms: lags.into_iter().take(REPORTED_MAX).collect_tree(),
             errors: slots
                 .filter_map(|(name, slot)| Some((name, slot.error.clone()?)))
                 .take(REPORTED_MAX)
-                .collect(),
+                .collect_tree(),
             ..Report::default()
         })
     }

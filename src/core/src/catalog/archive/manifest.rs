@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Archive, Backup, History, Progress, RecordId};
 use crate::model::id::{GroupId, HistoryId};
+use crate::tree::CollectTree;
 
 /// Histories change all the time and backups seldom, so each kind has manifests of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +39,7 @@ impl Archive {
         let history = History { waiting: BTreeSet::new(), ..self.histories.get(&id)?.clone() };
         let progress =
             history.members.keys().filter_map(|it| Some((*it, self.progress.get(&(id, *it))?.clone())));
-        let progress = progress.collect();
+        let progress = progress.collect_tree();
         Some(Record::History(id, history.into(), progress))
     }
 
@@ -78,7 +79,7 @@ impl Archive {
             .records
             .into_iter()
             .map(|record| (removal(&record), record))
-            .collect();
+            .collect_tree();
         let mut records = manifest.records;
         records.retain(|record| known.remove(&removal(record)).as_ref() != Some(record));
         let gone = known

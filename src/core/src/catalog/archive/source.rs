@@ -19,6 +19,7 @@ use crate::{
         id::{GroupId, HistoryId},
     },
     stream::{CLOCK_OFFSET_MS_MAX, label_of},
+    tree::CollectTree,
 };
 
 /// What is to be restored.
@@ -178,7 +179,7 @@ impl Catalog {
         let sources = self.choose_cluster(query, &all).and_then(|cluster| {
             let of_cluster: Vec<&Candidate> = all.iter().filter(|it| it.cluster() == cluster).collect();
             let mut sources = self.choose_tables(query, cluster, &of_cluster)?;
-            let mut named: BTreeSet<&TableName> = of_cluster.iter().map(|it| it.name()).collect();
+            let mut named: BTreeSet<&TableName> = of_cluster.iter().map(|it| it.name()).collect_tree();
             for other in all.iter().rev().filter(|it| !it.is_deleted() && named.insert(it.name())) {
                 let why = format!("only another cluster has it{}", offers([other]));
                 sources.passed_over.push((other.name().clone(), why));
@@ -229,7 +230,7 @@ impl Catalog {
                     Some((*group, (progress.log.chunked, progress.bases.first().map(|base| base.start))))
                 });
                 let rank = rank_of(archive, &history.folder);
-                Candidate { id: *id, history, window, is_live, rank, indexes: indexes.collect() }
+                Candidate { id: *id, history, window, is_live, rank, indexes: indexes.collect_tree() }
             })
             .collect();
         // A deleted table whose period has passed is about to be forgotten.
@@ -315,7 +316,7 @@ impl Catalog {
         candidates: &[&Candidate],
     ) -> Result<Sources, NoSource> {
         let mut by_name: BTreeMap<&TableName, Vec<&Candidate>> =
-            query.tables.iter().map(|name| (name, Vec::new())).collect();
+            query.tables.iter().map(|name| (name, Vec::new())).collect_tree();
         candidates.iter().for_each(|it| by_name.entry(it.name()).or_default().push(it));
         let latest = Latest::of(self, query, &by_name);
         let is_own = self.cluster_id.split('.').next() == Some(cluster);
@@ -503,7 +504,7 @@ fn two_pasts(histories: &[&Candidate], newest: &Candidate) -> Option<Verdict> {
 
 fn describe_cluster(cluster: &str, candidates: &[&Candidate], is_own: bool) -> String {
     let of_it = || candidates.iter().filter(|it| it.cluster() == cluster);
-    let count = of_it().map(|it| it.name()).collect::<BTreeSet<_>>().len();
+    let count = of_it().map(|it| it.name()).collect_tree::<BTreeSet<_>>().len();
     let created = of_it().map(|it| it.history.definition.created_ms).min().map(time).unwrap_or_default();
     let end = of_it().filter_map(|it| it.end_ms()).max().map_or("no moment".to_owned(), time);
     let own = if is_own { " (this one)" } else { "" };

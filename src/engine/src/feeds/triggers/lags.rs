@@ -6,6 +6,7 @@ use futures::{StreamExt, stream};
 use watertable_core::{
     catalog::{Catalog, Table, Trigger},
     model::id::TriggerId,
+    tree::CollectTree,
 };
 
 use crate::{
@@ -101,7 +102,7 @@ impl Feeds {
         let catalog = self.node.catalog();
         let now_ms = self.node.now_ms();
         let mut lags: BTreeMap<TriggerId, u64> =
-            lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect();
+            lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect_tree();
         for ((id, _), oldest_ms) in self.state.progress.oldest_ms() {
             let lag = lags.entry(id).or_default();
             *lag = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)).max(*lag);

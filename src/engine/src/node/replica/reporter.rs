@@ -8,6 +8,7 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
     partition::Offset,
     stream::Cursor,
+    tree::CollectTree,
 };
 use watertable_raft::PartitionState;
 
@@ -37,7 +38,7 @@ pub(crate) fn leader_report(
     let changes_end = changes_end.map(|Offset { index, ordinal }| Cursor { index, ordinal });
     LeaderReport {
         lineage: Lineage {
-            rollovers: rolled.map(|it| (it.stream_ms, it.rollovers.clone())).collect(),
+            rollovers: rolled.map(|it| (it.stream_ms, it.rollovers.clone())).collect_tree(),
             seal,
             changes_end,
         },

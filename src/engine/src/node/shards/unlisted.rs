@@ -15,6 +15,7 @@ use watertable_core::{
     catalog::Catalog,
     model::id::{GroupId, NodeId, TableId},
     stream::{Rollover, ShardId, Start, StreamArn},
+    tree::CollectTree,
 };
 
 use super::StreamRef;
@@ -50,7 +51,7 @@ impl NodeRequest for GetRollovers {
             let rollovers = state.shard(self.stream_ms)?.rollovers.iter().copied();
             Some((replica.group.id(), rollovers.filter(|it| it.created_ms > self.after_ms).collect()))
         });
-        later.collect()
+        later.collect_tree()
     }
 }
 
@@ -116,7 +117,7 @@ impl Node {
         let open = stream.shards.iter().filter(|(_, shard)| shard.closed.is_none());
         let newest_ms: BTreeMap<GroupId, u64> = open
             .map(|(group, shard)| (*group, shard.rollovers.last().map_or(0, |it| it.created_ms)))
-            .collect();
+            .collect_tree();
         let Some(after_ms) = newest_ms.values().min().copied() else { return Vec::new() };
         let responses =
             self.broadcast(GetRollovers { table: listed.table, stream_ms: arn.stream_ms, after_ms }).await;
