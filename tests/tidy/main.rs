@@ -8,8 +8,9 @@ use std::{fs, path::Path};
 use source::Source;
 
 /// The modules, and what each may import. Cargo keeps the packages in order; this keeps the modules. A module is either a
-/// whole package, or at the top of one of [`PACKAGES_OF_MODULES`].
+/// whole package, or at the top of one of [`PACKAGES_OF_MODULES`]. Every module may import `tree`.
 const LAYERS: &[(&str, &str)] = &[
+    ("tree", ""),
     ("model", ""),
     ("expression", "model"),
     ("partiql", "model expression"),
@@ -67,14 +68,16 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("client", "model stream access rpc"),
     ("config", "rpc runtime tls objects sdk"),
-    ("terminal", "model stream client import"),
+    ("terminal", "model stream delivery client import"),
     ("template", ""),
     ("follow", "model catalog::FOLLOWER_TAG sdk"),
     ("sink", "model stream delivery rpc client http_client"),
     ("bench", "model rpc client terminal"),
+    ("bulk", "model partiql stream rpc client import terminal"),
+    ("daemon", "rpc terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench tls import catalog storage raft http_client archive objects sdk template follow sink",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink",
     ),
 ];
 
@@ -196,7 +199,8 @@ fn imports(source: &Source, module: &str, paths: Vec<(usize, String)>) -> Vec<(u
     let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
         return vec![(1, format!("give the module {module} its place in LAYERS"))];
     };
-    let is_allowed = |path: &str| allowed.split_whitespace().chain([module]).any(|it| is_within(path, it));
+    let is_allowed =
+        |path: &str| allowed.split_whitespace().chain([module, "tree"]).any(|it| is_within(path, it));
     let mut findings: Vec<_> = paths
         .into_iter()
         .filter(|(_, path)| !is_allowed(path))

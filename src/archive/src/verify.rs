@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::LocalBoxFuture, stream};
 use watertable_core::{
     archive::{Place, Share, changes_of, items_of},
     catalog::archive::{Archive, Backup, ManifestKind, Recipe, RecordId, Span},
@@ -50,7 +50,17 @@ struct Verifier<'a> {
 }
 
 /// Checks all backups and windows; calls `on_object` for each object that is read. Errors: the store cannot be listed.
-pub async fn verify(
+///
+/// The future is boxed, so that the checks are compiled in this package, and not in the caller's.
+pub fn verify<'a>(
+    store: &'a Store,
+    environment: &'a Environment,
+    on_object: &'a dyn Fn(),
+) -> LocalBoxFuture<'a, Result<Vec<Finding>, Error>> {
+    Box::pin(verify_folders(store, environment, on_object))
+}
+
+async fn verify_folders(
     store: &Store,
     environment: &Environment,
     on_object: &dyn Fn(),

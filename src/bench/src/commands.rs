@@ -2,7 +2,7 @@
 //! `clients` (how), `dynamodb` (the same over the DynamoDB protocol), `streams` (reading streams), `trigger`
 //! (functions) and `report` (the result).
 
-use futures::FutureExt;
+use futures::{FutureExt, future::LocalBoxFuture};
 use watertable_client::{Client, NewTable, Options, StreamViewType, Table};
 use watertable_core::model::{KeySchema, KeyType, TableName, limits::PAGE_BYTES_MAX};
 
@@ -123,8 +123,12 @@ impl Command {
     }
 }
 
-/// Runs a benchmark, and prints its report.
-pub async fn run(global: &Global, command: Command) -> Result<(), Error> {
+/// Runs a benchmark, and prints its report. The future is boxed, so that it is compiled in this package.
+pub fn run(global: Global, command: Command) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move { benchmark(&global, command).await })
+}
+
+async fn benchmark(global: &Global, command: Command) -> Result<(), Error> {
     let arguments = command.parts().1;
     command.check()?;
     let options = Options {

@@ -8,7 +8,7 @@ mod table;
 
 use std::time::Duration;
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use watertable_sdk::Fault;
 
@@ -60,26 +60,37 @@ impl Remote {
     }
 
     /// Follows until that cannot go on. `watch` sees the follower several times a second.
-    pub async fn follow(&self, follower: Follower, watch: impl FnMut(&Follower)) -> Error {
-        let Err(error) = self.run(follower, watch).await;
-        error
+    pub fn follow<'a>(
+        &'a self,
+        follower: Follower,
+        watch: &'a mut dyn FnMut(&Follower),
+    ) -> LocalBoxFuture<'a, Error> {
+        Box::pin(async move {
+            let Err(error) = self.run(follower, watch).await;
+            error
+        })
     }
 
     /// Compares the tables.
-    pub async fn compare(
-        &self,
+    pub fn compare<'a>(
+        &'a self,
         comparison: Comparison,
-        watch: impl FnMut(&Comparison),
-    ) -> Result<Compared, Error> {
-        self.run(comparison, watch).await
+        watch: &'a mut dyn FnMut(&Comparison),
+    ) -> LocalBoxFuture<'a, Result<Compared, Error>> {
+        Box::pin(self.run(comparison, watch))
     }
 
     /// Proves that the copy is complete, and stops its followers. [`Destination::release`] must follow at once.
-    pub async fn prove(&self, promotion: Promotion, watch: impl FnMut(&Promotion)) -> Result<Proof, Error> {
-        self.run(promotion, watch).await
+    pub fn prove<'a>(
+        &'a self,
+        promotion: Promotion,
+        watch: &'a mut dyn FnMut(&Promotion),
+    ) -> LocalBoxFuture<'a, Result<Proof, Error>> {
+        Box::pin(self.run(promotion, watch))
     }
 
-    async fn run<M: Machine>(&self, mut machine: M, mut watch: impl FnMut(&M)) -> Result<M::Output, Error> {
+    /// The public methods box this future, so that the loop is compiled in this package, and not in the caller's.
+    async fn run<M: Machine>(&self, mut machine: M, watch: &mut dyn FnMut(&M)) -> Result<M::Output, Error> {
         let began = Instant::now();
         let now = || Now {
             monotonic_ms: began.elapsed().as_millis() as u64,

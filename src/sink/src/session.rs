@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::LocalBoxFuture;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -55,7 +56,19 @@ struct Sink<'a> {
 }
 
 /// Runs a sink until `stop` is ready. Once it has found its tables, it waits out whatever is unavailable.
-pub async fn run(
+///
+/// The futures are boxed, so that the sink is compiled in this package, and not in the caller's.
+pub fn run<'a>(
+    client: &'a Client,
+    options: Options,
+    status: &'a watch::Sender<Status>,
+    now_ms: fn() -> u64,
+    stop: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, Result<End, Error>> {
+    Box::pin(run_sessions(client, options, status, now_ms, stop))
+}
+
+async fn run_sessions(
     client: &Client,
     mut options: Options,
     status: &watch::Sender<Status>,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::LocalBoxFuture};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -82,11 +82,22 @@ struct Verifier<'a> {
 }
 
 /// Compares a table with its mirror, by the options that its sink has saved there.
-pub async fn verify(
+///
+/// The future is boxed, so that the comparison is compiled in this package, and not in the caller's.
+pub fn verify<'a>(
+    client: &'a Client,
+    address: &'a Address,
+    name: &'a TableName,
+    on_progress: &'a dyn Fn(&Comparison),
+) -> LocalBoxFuture<'a, Result<Comparison, Error>> {
+    Box::pin(compare(client, address, name, on_progress))
+}
+
+async fn compare(
     client: &Client,
     address: &Address,
     name: &TableName,
-    on_progress: impl Fn(&Comparison),
+    on_progress: &dyn Fn(&Comparison),
 ) -> Result<Comparison, Error> {
     let mirror = &*destination::open_mirror(address).await?;
     let (described, stream) = source::describe(client, address.kind, name, &Selection::default()).await?;

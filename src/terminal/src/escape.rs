@@ -8,6 +8,14 @@ use std::{
     io::{self, Write},
 };
 
+/// Takes the place of the standard macro in all commands, so that none can forget to escape what it says.
+#[macro_export]
+macro_rules! eprintln {
+    ($($text:tt)*) => {
+        std::eprintln!("{}", $crate::escape::escape(&format!($($text)*)))
+    };
+}
+
 /// Whether a terminal acts on a character: C0, DEL, C1, and those that break lines or change the direction of text.
 fn is_control(letter: char) -> bool {
     letter.is_control()

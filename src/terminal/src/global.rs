@@ -39,6 +39,11 @@ pub struct Global {
     pub timeout: Duration,
 }
 
+/// The "host:port" in a URL.
+pub fn address_in(url: &str) -> &str {
+    url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
+}
+
 impl Global {
     /// The client's options, as the flags set them.
     pub fn options(&self) -> Result<Options, Error> {

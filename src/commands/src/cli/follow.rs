@@ -119,7 +119,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     }
     let follower = Follower::new(origin.clone(), iterators, rate);
     let remote = Remote { source, destination, origin };
-    match remote.follow(follower, watcher(global.output)).await {
+    match remote.follow(follower, &mut watcher(global.output)).await {
         follow::Error::ProgressDeleted
             if remote.destination.becomes_promoted().await.map_err(error_of)? =>
         {
@@ -209,7 +209,7 @@ async fn compare(output: Output, remote: &Remote, comparison: Comparison) -> Res
         (2 * remote.origin.items).max(1),
         "comparing {bar:30} {human_pos} items, {eta} left",
     );
-    let compared = remote.compare(comparison, |comparison| bar.set_position(comparison.items())).await;
+    let compared = remote.compare(comparison, &mut |comparison| bar.set_position(comparison.items())).await;
     bar.finish_and_clear();
     compared.map_err(error_of)
 }

@@ -1,18 +1,15 @@
 //! Secondary indexes as people write and read them, and the arguments of `table index`.
-//!
-//! An index is one text, for example `by-customer=customer:S,created:N`: its name, its partition key and its sort key. After
-//! a slash come the only attributes that it contains besides the keys: `by-customer=customer:S/total,status`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_client::{Client, Index, IndexKind, IndexStatus, Kind, TableIndex};
+use watertable_client::{Client, Index, IndexStatus, Kind, TableIndex};
 use watertable_core::model::{AttributeName, KeyAttribute, Projected, TableName};
 
 use super::{
     Error, key,
     output::{Output, print_table, progress},
+    shape::parse_global,
     view::short_name,
 };
 
@@ -70,59 +67,6 @@ pub(super) async fn wait(
     }
     bar.finish_and_clear();
     Ok(())
-}
-
-/// Parses a global index.
-pub(super) fn parse_global(text: &str) -> Result<Index, String> {
-    let (name, mut key, projected) = parse(text)?;
-    let (partition, sort) = match key.len() {
-        1 => (key.remove(0), Vec::new()),
-        2 => (key.remove(0), key.remove(0)),
-        _ => return Err(format!("{text}: an index has a partition key and at most one sort key")),
-    };
-    Ok(Index { name, kind: IndexKind::Global, partition, sort, projected })
-}
-
-/// Parses a local index.
-pub(super) fn parse_local(text: &str) -> Result<Index, String> {
-    let (name, mut key, projected) = parse(text)?;
-    if key.len() != 1 {
-        return Err(format!(
-            "{text}: say only the sort key of a local index; its partition key is that of the table"
-        ));
-    }
-    Ok(Index { name, kind: IndexKind::Local, partition: Vec::new(), sort: key.remove(0), projected })
-}
-
-/// The name of an index, the parts of its key, and what it contains.
-type Parsed = (TableName, Vec<Vec<KeyAttribute>>, Projected);
-
-fn parse(text: &str) -> Result<Parsed, String> {
-    let wrong = || format!("{text} is not an index; say for example by-customer=customer:S,created:N");
-    let (name, mut rest) = text.split_once('=').ok_or_else(wrong)?;
-    let name = TableName::parse(name)
-        .map_err(|_| format!("{name}: the name of an index has 3 to 255 characters of a-z A-Z 0-9 _ . -"))?;
-    let mut key = vec![Vec::new()];
-    loop {
-        // An attribute ends with its type, so its name may contain any of these characters.
-        let is_end = |at: &usize| {
-            let bytes = rest.as_bytes();
-            matches!(bytes[..*at], [.., b':', b'S' | b'N' | b'B']) && matches!(bytes[*at], b',' | b'+' | b'/')
-        };
-        let end = rest.char_indices().map(|(at, _)| at).find(is_end).unwrap_or(rest.len());
-        key.last_mut().ok_or_else(wrong)?.push(key::parse_attribute(&rest[..end])?);
-        let Some(next) = rest[end..].chars().next() else { return Ok((name, key, Projected::All)) };
-        rest = &rest[end + 1..];
-        match next {
-            '+' => {}
-            ',' => key.push(Vec::new()),
-            _ if rest.is_empty() => return Ok((name, key, Projected::KeysOnly)),
-            _ => {
-                let names = rest.split(',').map(AttributeName::parse).collect::<Result<BTreeSet<_>, _>>();
-                return Ok((name, key, Projected::Include(names.map_err(|error| error.to_string())?)));
-            }
-        }
-    }
 }
 
 /// Formats the key of an index, as `parse_global` reads it.
@@ -204,6 +148,7 @@ pub(super) fn to_json(known: &TableIndex) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::shape::parse_local;
 
     #[test]
     fn indexes_are_read_as_they_are_written() {

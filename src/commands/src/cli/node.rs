@@ -2,9 +2,8 @@
 
 pub(super) mod archive;
 pub(super) mod founding;
-pub(super) mod logging;
-pub(super) mod proxy;
 pub(super) mod recover;
 pub(super) mod serve;
-pub(super) mod signals;
 mod testing;
+
+pub(super) use watertable_daemon::{logging, proxy, signals};

@@ -19,7 +19,7 @@ use super::{
 #[derive(Debug, clap::Parser)]
 #[command(name = "watertable", version, propagate_version = true, max_term_width = 110)]
 #[command(after_help = "Examples:
-  watertable demo                                three nodes for 20 seconds, one of which dies
+  watertable demo                                a table and a trigger that survive the loss of a node
   watertable serve                               a node, until it is stopped
   watertable table create airports --key iata:S  a table on it")]
 struct Arguments {
@@ -33,7 +33,7 @@ struct Arguments {
 enum Command {
     /// Run a node.
     Serve(Box<serve::Arguments>),
-    /// Run a demonstration: three nodes, a live stream, and the loss of a node.
+    /// Run a demonstration: three nodes, a table with a trigger, and the loss of a node.
     Demo(demo::Arguments),
     /// Offer one address for all nodes in --endpoint, so that AWS's SDKs survive the loss of a node.
     Proxy(proxy::Arguments),
@@ -56,11 +56,11 @@ enum Command {
     /// Make, list, check and delete backups, and turn point-in-time recovery on and off.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Restore tables from a backup, or to a moment.
+    /// Restore tables from a backup, or to a point in time.
     Restore(restore::Arguments),
     /// Put items back as they were before some of their changes, while the table is in use.
     ///
-    /// Without --yes, it only says what it would do. Items that were changed again are left alone; it then exits with 1.
+    /// Without --yes, the command only prints its plan. With --yes, it exits with 1 if it has left any item alone.
     Undo(undo::Arguments),
     /// Keep a copy of a table of DynamoDB, or of another cluster.
     Follow(follow::Arguments),
@@ -85,7 +85,7 @@ enum Command {
     Cluster(cluster::Command),
     /// Make the last surviving node of a cluster continue alone.
     ///
-    /// For a cluster that has lost its majority for good. The node must be stopped.
+    /// Use this when a cluster has permanently lost most of its nodes. Stop the node first, unless you give --partition.
     Recover(recover::Arguments),
     /// Measure the performance of a running cluster.
     #[command(subcommand, after_help = "Example:\n  watertable bench put --duration 10s")]
@@ -129,10 +129,7 @@ pub fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return refuse(&error),
     };
-    let outcome = match arguments.runtime().enable_all().build() {
-        Ok(runtime) => runtime.block_on(run(arguments)),
-        Err(error) => Err(Error::Node(format!("no threads to run on: {error}"))),
-    };
+    let outcome = watertable_daemon::run_to_end(arguments.runtime(), run(arguments));
     let hint = outcome.as_ref().err().and_then(|error| hints::of(error, &matches));
     let code = error::exit_code(outcome);
     hint.inspect(|hint| eprintln!("{hint}"));
@@ -156,25 +153,25 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
         Command::Serve(arguments) => Box::pin(serve::run(*arguments, global)),
         Command::Apply(arguments) => Box::pin(async move { apply::run(&global, arguments).await }),
         Command::Follow(arguments) => Box::pin(async move { follow::run(&global, arguments).await }),
-        Command::Proxy(arguments) => Box::pin(async move { proxy::run(&global, arguments).await }),
-        Command::Export(arguments) => Box::pin(async move { export::run(&global, arguments).await }),
+        Command::Proxy(arguments) => proxy::run(global, arguments),
+        Command::Export(arguments) => export::run(global, arguments),
         Command::Backup(command) => Box::pin(async move { backup::run(&global, command).await }),
         Command::Restore(arguments) => Box::pin(async move { restore::run(&global, arguments).await }),
         Command::Undo(arguments) => Box::pin(async move { undo::run(&global, arguments).await }),
-        Command::Demo(arguments) => Box::pin(demo::run(arguments)),
+        Command::Demo(arguments) => Box::pin(demo::run(global.output, arguments)),
         Command::Table(command) => Box::pin(async move { table::run(&global, command).await }),
         Command::Item(command) => Box::pin(async move { item::run(&global, command).await }),
         Command::Sql(arguments) => Box::pin(async move { sql::run(&global, arguments).await }),
-        Command::Load(arguments) => Box::pin(async move { load::run(&global, arguments).await }),
+        Command::Load(arguments) => load::run(global, arguments),
         Command::Stream(command) => Box::pin(async move { stream::run(&global, command).await }),
         Command::Trigger(command) => Box::pin(async move { trigger::run(&global, command).await }),
-        Command::Consumer(command) => Box::pin(async move { consumer::run(&global, command).await }),
+        Command::Consumer(command) => consumer::run(global, command),
         Command::Sink(arguments) => Box::pin(async move { sink::run(&global, arguments).await }),
-        Command::Verify(arguments) => Box::pin(async move { verify::run(&global, arguments).await }),
+        Command::Verify(arguments) => verify::run(global, arguments),
         Command::Key(arguments) => Box::pin(async move { access_key::run(&global, arguments).await }),
         Command::Cluster(command) => Box::pin(async move { cluster::run(&global, command).await }),
         Command::Recover(arguments) => Box::pin(async move { recover::run(&global, arguments).await }),
-        Command::Bench(command) => Box::pin(async move { bench::run(&global, command).await }),
+        Command::Bench(command) => bench::run(global, command),
         Command::Completions { shell } => Box::pin(async move {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "watertable", &mut script);

@@ -68,18 +68,6 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
     ))?)
 }
 
-/// Warns if a reader starts at a time whose records may be trimmed: it gets those that are left, without an error. Says
-/// nothing if the caller may not see the table.
-pub(super) async fn warn_of_early_start(client: &Client, table: &TableName, start_ms: u64) {
-    let Ok(table) = client.describe_table(table).await else { return };
-    let horizon_ms = time::now_ms().saturating_sub(table.retention_ms);
-    if start_ms.max(table.created_ms) < horizon_ms {
-        let retention = time::format_ms(table.retention_ms);
-        let horizon = time::format_rfc3339(horizon_ms);
-        eprintln!("records are kept for {retention}: those before {horizon} may be missing");
-    }
-}
-
 /// What a change trims, for people.
 fn losses(change: &RetentionChange) -> String {
     let mut lines = Vec::new();

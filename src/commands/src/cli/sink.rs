@@ -196,7 +196,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         biased;
         Err(error) = serve_metrics(arguments.metrics, now.clone()) => return Err(error),
         () = show(global.output, &now) => unreachable!("it shows the status for ever"),
-        end = sink::run(&client, options, &status, time::now_ms, signals.next()) => end.map_err(error_of)?,
+        end = sink::run(&client, options, &status, time::now_ms, Box::pin(signals.next())) => end.map_err(error_of)?,
     };
     if arguments.until_idle && end == End::Interrupted {
         return Err(Error::Negative("the sink was stopped before it had caught up".to_owned()));
@@ -264,7 +264,7 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
     for table in ends.tables()? {
         let bar = progress(global.output, 0, "comparing: {human_pos} items read");
         let compared =
-            sink::verify(&client, &address, &table, |it| bar.set_position(it.table_items + it.mirror_items))
+            sink::verify(&client, &address, &table, &|it| bar.set_position(it.table_items + it.mirror_items))
                 .await;
         bar.finish_and_clear();
         let Comparison { table_items, mirror_items, differences, is_cut_short, is_behind } =

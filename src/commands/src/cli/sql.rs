@@ -11,18 +11,13 @@ use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Config, Context, Editor, Helper};
-use watertable_client::{Client, Statement};
-use watertable_core::{
-    model::{AttributeValue, TableName},
-    partiql,
-};
+use watertable_bulk::statements::Session;
+use watertable_core::partiql;
 
 use super::{
     Error, Global,
     flags::FormFlag,
-    json::Form,
-    output::{Output, print_line, print_lines},
-    pages::{Source, print_items},
+    output::{print_line, print_lines},
 };
 
 /// How many items a SELECT prints at the prompt, unless `--limit` says otherwise.
@@ -78,15 +73,6 @@ pub(super) struct Arguments {
     form: FormFlag,
 }
 
-/// What executes statements and prints their results.
-struct Session {
-    client: Client,
-    output: Output,
-    form: Form,
-    limit: Option<usize>,
-    consistent: bool,
-}
-
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let form = arguments.form.form();
     let (client, output) = (global.client()?, global.output);
@@ -101,7 +87,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     }
     if std::io::stdin().is_terminal() {
         session.limit.get_or_insert(SHOWN_MAX);
-        return session.prompt().await;
+        return prompt(&session).await;
     }
     let mut text = String::new();
     std::io::stdin().read_to_string(&mut text)?;
@@ -114,84 +100,47 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     Ok(())
 }
 
-impl Session {
-    /// Executes a statement and prints the items that it returns. Returns how many there are.
-    async fn execute(&self, text: &str, parameters: Vec<AttributeValue>) -> Result<usize, Error> {
-        let Source { keys, consistent } = self.source(text, &parameters).await?;
-        let text = text.to_owned();
-        let mut statement = Statement { text, parameters, consistent, ..Statement::default() };
-        let (limit, mut printed) = (self.limit.unwrap_or(usize::MAX), 0);
-        loop {
-            let mut page = self.client.execute(&statement).await?;
-            let is_cut = page.items.len() > limit - printed;
-            page.items.truncate(limit - printed);
-            print_items(self.output, self.form, &keys, &page.items)?;
-            printed += page.items.len();
-            if is_cut || (printed == limit && page.next.is_some()) {
-                eprintln!("There may be more: this is --limit {limit}");
-                return Ok(printed);
-            }
-            match page.next {
-                Some(next) => statement.next = Some(next),
-                None => return Ok(printed),
-            }
-        }
+async fn prompt(session: &Session) -> Result<(), Error> {
+    let config = Config::builder().max_history_size(1000).map_err(failed)?.auto_add_history(true).build();
+    let mut editor = Editor::<Words, FileHistory>::with_config(config).map_err(failed)?;
+    let history = history_file();
+    if let Some(file) = &history {
+        let _ = editor.load_history(file); // there is none yet
     }
-
-    /// What a SELECT reads. Of a wrong statement nothing is known: the cluster tells what is wrong.
-    async fn source(&self, statement: &str, parameters: &[AttributeValue]) -> Result<Source, Error> {
-        let consistent = self.consistent;
-        if let Ok(partiql::Statement::Select(select)) = partiql::parse(statement, parameters.to_vec())
-            && let Ok(table) = TableName::parse(&select.source.table)
-        {
-            let index = select.source.index.and_then(|name| TableName::parse(&name).ok());
-            return Source::find(self.output, &self.client, &table, index.as_ref(), consistent).await;
-        }
-        Ok(Source { keys: Vec::new(), consistent })
-    }
-
-    async fn prompt(&self) -> Result<(), Error> {
-        let config = Config::builder().max_history_size(1000).map_err(failed)?.auto_add_history(true).build();
-        let mut editor = Editor::<Words, FileHistory>::with_config(config).map_err(failed)?;
-        let history = history_file();
-        if let Some(file) = &history {
-            let _ = editor.load_history(file); // there is none yet
-        }
-        eprintln!("PartiQL on {}. Tab completes, help shows examples.", self.client.addresses().join(", "));
-        loop {
-            let tables = self.client.list_tables().await.unwrap_or_default();
-            editor.set_helper(Some(Words { tables: tables.iter().map(ToString::to_string).collect() }));
-            // Nothing else runs meanwhile. A connection that has broken by then is opened again.
-            let line = editor.readline("watertable> ");
-            let line = match line {
-                Ok(line) => line,
-                Err(ReadlineError::Interrupted) => continue,
-                Err(ReadlineError::Eof) => break,
-                Err(error) => return Err(failed(error)),
-            };
-            match line.trim().trim_end_matches(';') {
-                "exit" | "quit" => break,
-                "help" => print_lines(HELP)?,
-                "tables" => tables.iter().try_for_each(|table| print_line(table.as_str()))?,
-                _ => {
-                    for statement in partiql::statements(&line) {
-                        match self.execute(statement, Vec::new()).await {
-                            Ok(0) => eprintln!("Done, no items."),
-                            Ok(_) => {}
-                            Err(error) => eprintln!("{error}"),
-                        }
+    eprintln!("PartiQL on {}. Tab completes, help shows examples.", session.client.addresses().join(", "));
+    loop {
+        let tables = session.client.list_tables().await.unwrap_or_default();
+        editor.set_helper(Some(Words { tables: tables.iter().map(ToString::to_string).collect() }));
+        // Nothing else runs meanwhile. A connection that has broken by then is opened again.
+        let line = editor.readline("watertable> ");
+        let line = match line {
+            Ok(line) => line,
+            Err(ReadlineError::Interrupted) => continue,
+            Err(ReadlineError::Eof) => break,
+            Err(error) => return Err(failed(error)),
+        };
+        match line.trim().trim_end_matches(';') {
+            "exit" | "quit" => break,
+            "help" => print_lines(HELP)?,
+            "tables" => tables.iter().try_for_each(|table| print_line(table.as_str()))?,
+            _ => {
+                for statement in partiql::statements(&line) {
+                    match session.execute(statement, Vec::new()).await {
+                        Ok(0) => eprintln!("Done, no items."),
+                        Ok(_) => {}
+                        Err(error) => eprintln!("{error}"),
                     }
                 }
             }
         }
-        if let Some(file) = &history {
-            let saved = file.parent().map_or(Ok(()), fs::create_dir_all).map_err(ReadlineError::from);
-            if let Err(error) = saved.and_then(|()| editor.save_history(file)) {
-                eprintln!("the history was not saved: {error}");
-            }
-        }
-        Ok(())
     }
+    if let Some(file) = &history {
+        let saved = file.parent().map_or(Ok(()), fs::create_dir_all).map_err(ReadlineError::from);
+        if let Err(error) = saved.and_then(|()| editor.save_history(file)) {
+            eprintln!("the history was not saved: {error}");
+        }
+    }
+    Ok(())
 }
 
 fn failed(error: ReadlineError) -> Error {

@@ -1,6 +1,7 @@
 //! `stream`: turns streams on and off, and shows them. Following them is in `tail`.
 
 use serde_json::{Value, json};
+pub(super) use watertable_bulk::stream::arn;
 use watertable_client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
 use watertable_core::model::TableName;
 
@@ -99,26 +100,6 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Tail(arguments) => {
             tail::run(global, &client, &arn(&client, &arguments.table).await?, arguments).await
         }
-    }
-}
-
-/// The ARN of a stream, given as an ARN or as a table, whose newest stream it is then.
-pub(super) async fn arn(client: &Client, table: &str) -> Result<String, Error> {
-    if table.starts_with("arn:") {
-        return Ok(table.to_owned());
-    }
-    let name = TableName::parse(table).map_err(|error| Error::Invalid(error.to_string()))?;
-    match client.describe_table(&name).await {
-        Ok(description) => description.latest_stream_arn.ok_or_else(|| {
-            Error::Negative(format!("table {table} has no stream; `stream enable` turns it on"))
-        }),
-        // The streams of a deleted table stay readable.
-        Err(error) if error.is_not_found() => {
-            let streams = client.list_streams(Some(&name)).await?;
-            let newest = streams.into_iter().max_by(|a, b| a.label.cmp(&b.label));
-            Ok(newest.ok_or(error)?.arn)
-        }
-        Err(error) => Err(error.into()),
     }
 }
 

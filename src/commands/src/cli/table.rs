@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use watertable_client::{Client, Index, Kind, NewTable, Partition, StreamViewType, Table};
+use watertable_client::{Client, Kind, Partition, Table};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
 
 use super::{
@@ -15,8 +15,9 @@ use super::{
     index::{self, attribute_json},
     key,
     output::{Output, confirm, print_json, print_line, print_pairs, print_table, progress},
+    shape::Shape,
     time,
-    view::{parse_view, short_name, view_name},
+    view::{short_name, view_name},
 };
 
 /// How often `split` looks at the table, and when it says why that may take long.
@@ -102,41 +103,6 @@ pub(super) struct Create {
     sort: Option<KeyAttribute>,
     #[command(flatten)]
     shape: Shape,
-}
-
-/// The options of a new table, besides its name and key.
-#[derive(Debug, clap::Args)]
-pub(super) struct Shape {
-    /// Create a global index: name, partition key and, if wanted, sort key; repeatable.
-    ///
-    /// For example by-customer=customer:S,created:N. It contains whole items, or, after a slash, only the keys and these
-    /// attributes: by-customer=customer:S/total,status. With nothing after the slash, it contains only the keys. A key of
-    /// several attributes is written region:S+city:S.
-    #[arg(long = "index", value_parser = index::parse_global, value_name = "NAME=KEY[,SORT][/ATTRIBUTES]")]
-    indexes: Vec<Index>,
-    /// Create a local index: name and sort key; repeatable.
-    ///
-    /// It orders the items that have the same partition key by another attribute: by-price=price:N.
-    #[arg(long = "local-index", value_parser = index::parse_local, value_name = "NAME=SORT[/ATTRIBUTES]")]
-    local_indexes: Vec<Index>,
-    /// Number of partitions to begin with [default: set by the cluster].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub partitions: Option<u32>,
-    /// Turn on a stream with KEYS_ONLY, NEW_IMAGE, OLD_IMAGE or NEW_AND_OLD_IMAGES.
-    #[arg(long, value_parser = parse_view, value_name = "VIEW")]
-    pub stream: Option<StreamViewType>,
-    /// How long to keep stream records, 1s to 35d; more than 24h are served from the archive.
-    #[arg(long, value_parser = time::parse_duration, default_value = "24h", value_name = "DURATION")]
-    pub retention: Duration,
-}
-
-impl Shape {
-    pub(super) fn table(&self, name: TableName, key: KeySchema) -> NewTable {
-        let retention_ms = self.retention.as_millis() as u64;
-        let indexes = [&self.local_indexes[..], &self.indexes].concat();
-        let partitions = self.partitions.unwrap_or(0); // the cluster's default
-        NewTable { name, key, indexes, stream: self.stream, partitions, retention_ms }
-    }
 }
 
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
@@ -297,7 +263,10 @@ fn to_json(table: &Table) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use watertable_client::StreamViewType;
+
     use super::*;
+    use crate::cli::view::parse_view;
 
     #[test]
     fn view_types_by_name() {

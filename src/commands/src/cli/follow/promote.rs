@@ -154,7 +154,7 @@ async fn prove(
     mut unannounced: Option<Outlook>,
 ) -> Result<Proof, Error> {
     let mut ticker = Ticker::new(Output::default());
-    let watch = |promotion: &Promotion| {
+    let mut watch = |promotion: &Promotion| {
         let following = || promotion.report().as_ref().map(display::line).unwrap_or_default();
         if let Some(outlook) = unannounced.take_if(|_| matches!(promotion.stage(), Stage::Comparing(_))) {
             eprintln!("{}", announcement(Proof::Compared, outlook));
@@ -171,7 +171,7 @@ async fn prove(
             }
         });
     };
-    let proved = remote.prove(Promotion::new(remote.origin.clone(), remote.billed(), rate), watch).await;
+    let proved = remote.prove(Promotion::new(remote.origin.clone(), remote.billed(), rate), &mut watch).await;
     drop(ticker);
     let Err(follow::Error::Differs(compared)) = proved else { return proved.map_err(error_of) };
     refuse(output, remote, &compared)

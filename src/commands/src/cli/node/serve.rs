@@ -40,7 +40,7 @@ use crate::{
     cli::{
         Error, Global,
         apply::{Event, Template, Values},
-        global::PATIENCE,
+        global::{PATIENCE, address_in},
         output::print_line,
     },
     config::Config,
@@ -241,11 +241,6 @@ impl Arguments {
         }
         Ok(config)
     }
-}
-
-/// The "host:port" in a URL.
-pub(crate) fn address_in(url: &str) -> &str {
-    url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
 }
 
 /// Adds the usual port to an address without one, and the usual host to a port.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_client::{
@@ -17,7 +18,7 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines, print_json, print_line, print_pairs, print_table},
-    retention, tail, time,
+    stream, tail, time,
 };
 
 /// With `--until-idle`: after this time without records, ask whether there are more.
@@ -27,7 +28,7 @@ const CREDIT: u64 = 1000;
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Command {
+pub enum Command {
     /// Print and acknowledge the records of a consumer, one per line.
     ///
     /// The consumer is created if it does not exist. Programs that read it at the same time share its records.
@@ -79,7 +80,7 @@ pub(super) enum Command {
 
 /// Options for reading a consumer.
 #[derive(Debug, clap::Args)]
-pub(super) struct Reading {
+pub struct Reading {
     /// The name of the table.
     table: TableName,
     /// The name of the consumer.
@@ -115,7 +116,7 @@ pub(super) struct Reading {
 
 /// Where a consumer starts.
 #[derive(Clone, Debug)]
-pub(super) struct From(ConsumerStart, Option<u64>, Option<String>);
+pub struct From(ConsumerStart, Option<u64>, Option<String>);
 
 fn parse_from(text: &str) -> Result<From, String> {
     let named = |start| Ok(From(start, None, None));
@@ -169,7 +170,7 @@ async fn visit(client: &Client, request: OpenConsumer) -> Result<(), Error> {
 
 async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Result<Consumer, Error> {
     if let Some(start_ms) = to.1 {
-        retention::warn_of_early_start(client, table, start_ms).await;
+        stream::warn_of_early_start(client, table, start_ms).await;
     }
     let goes_back = to.goes_back();
     let consumer = match to.0 {
@@ -221,7 +222,12 @@ async fn rewind_by_position(
     Ok(client.consumer(table, name).await?)
 }
 
-pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
+/// Runs a command for consumers.
+pub fn run(global: Global, command: Command) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move { execute(&global, command).await })
+}
+
+async fn execute(global: &Global, command: Command) -> Result<(), Error> {
     let client = global.client()?;
     match command {
         Command::Read(reading) => read(global, &client, reading).await,
@@ -245,7 +251,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     if let Some(start_ms) = from.1
         && client.consumer(&reading.table, &reading.name).await.is_err_and(|error| error.is_not_found())
     {
-        retention::warn_of_early_start(client, &reading.table, start_ms).await;
+        stream::warn_of_early_start(client, &reading.table, start_ms).await;
     }
     let open = |from: From, left: u64| OpenConsumer {
         credit: reading.exactly.map_or(CREDIT, |_| left.min(CREDIT)) as u32,

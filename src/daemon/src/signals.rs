@@ -6,16 +6,17 @@ use tokio::{
 };
 
 /// Notices every such signal from its creation on.
-pub(crate) struct Signals([Signal; 2]);
+pub struct Signals([Signal; 2]);
 
 impl Signals {
-    pub(crate) fn listen() -> Self {
+    /// Starts to listen. From now on, these signals no longer end the process.
+    pub fn listen() -> Self {
         let kinds = [SignalKind::terminate(), SignalKind::interrupt()];
         Self(kinds.map(|kind| signal(kind).expect("these signals can be handled")))
     }
 
     /// Waits for the next one.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let [terminate, interrupt] = &mut self.0;
         tokio::select! {
             _ = terminate.recv() => {}
@@ -25,13 +26,13 @@ impl Signals {
 }
 
 /// Waits for a signal to stop.
-pub(crate) async fn signalled() {
+pub async fn signalled() {
     Signals::listen().next().await;
 }
 
 /// Starts a node, and ends the process if a signal comes meanwhile. That is as safe as a crash, and there is nothing to
 /// hand over yet. The first process of a container ignores the signals that it does not handle.
-pub(crate) async fn unless_signalled<T>(start: impl Future<Output = T>) -> T {
+pub async fn unless_signalled<T>(start: impl Future<Output = T>) -> T {
     let (mut signals, mut watcher) = (Signals::listen(), JoinSet::<()>::new());
     // In a task, because the start blocks its own thread while it reads the log.
     watcher.spawn(async move {

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_client::{self as client, Client, Delivery, EventName, Record, Search, Start, Subscription};
@@ -16,14 +17,13 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, lines},
-    retention,
     search::{self, SelectionFlags},
-    time, view,
+    stream, time, view,
 };
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub struct Arguments {
     /// The name of the table, or the ARN of a stream.
     pub table: String,
     /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
@@ -62,7 +62,8 @@ impl Arguments {
     }
 }
 
-pub(super) fn parse_start(text: &str) -> Result<Start, String> {
+/// Parses the value of `--from`.
+pub fn parse_start(text: &str) -> Result<Start, String> {
     match text.to_ascii_lowercase().replace('_', "-").as_str() {
         "latest" => Ok(Start::Latest),
         "trim-horizon" => Ok(Start::TrimHorizon),
@@ -72,20 +73,25 @@ pub(super) fn parse_start(text: &str) -> Result<Start, String> {
     }
 }
 
-pub(super) async fn run(
-    global: &Global,
-    client: &Client,
-    arn: &str,
+/// Prints the records of the stream with this ARN.
+pub fn run<'a>(
+    global: &'a Global,
+    client: &'a Client,
+    arn: &'a str,
     arguments: Arguments,
-) -> Result<(), Error> {
+) -> LocalBoxFuture<'a, Result<(), Error>> {
+    Box::pin(tail(global, client, arn, arguments))
+}
+
+async fn tail(global: &Global, client: &Client, arn: &str, arguments: Arguments) -> Result<(), Error> {
     if arguments.to.is_some() || !arguments.selection.is_empty() {
         let (limit, form) = (arguments.limit.unwrap_or(u64::MAX), arguments.form.form());
         return search::run(global, client, arguments.search(arn)?, limit, form).await;
     }
     let from = arguments.from.unwrap_or(Start::Latest);
     let mut subscription = client.subscribe(arn, from.clone(), BTreeMap::new()).await?;
-    if let (Start::AtTimestamp(start_ms), Some(stream)) = (&from, StreamArn::parse(arn)) {
-        retention::warn_of_early_start(client, &stream.table, *start_ms).await;
+    if let (Start::AtTimestamp(start_ms), Some(parsed)) = (&from, StreamArn::parse(arn)) {
+        stream::warn_of_early_start(client, &parsed.table, *start_ms).await;
     }
     if arguments.until_idle && matches!(from, Start::Latest) {
         eprintln!("only later changes are printed; --from trim-horizon or --from 5m prints earlier ones");
@@ -213,7 +219,7 @@ fn changes(form: Form, record: &Record) -> String {
 }
 
 /// The attributes in which two items differ, for people.
-pub(super) fn differences(form: Form, old: &Item, new: &Item) -> String {
+pub fn differences(form: Form, old: &Item, new: &Item) -> String {
     let (Value::Object(old), Value::Object(new)) = (form.write(old), form.write(new)) else {
         return String::new();
     };

@@ -21,6 +21,7 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
+use futures::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::{
     Request, StatusCode, Uri,
@@ -49,8 +50,7 @@ use watertable_wire::rpc::{
     CLUSTER_HEADER, Connector, MINORITY_HEADER, Remote, SecureConnector, TcpConnector, describe_connect_error,
 };
 
-use super::{logging, serve, signals::signalled};
-use crate::cli::{Error, Global};
+use super::{Error, Global, global::address_in, logging, signals::signalled};
 
 /// How often each node is asked whether it is ready.
 const PROBE: Duration = Duration::from_millis(250);
@@ -71,7 +71,7 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The arguments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  watertable proxy --endpoint 10.0.0.1:8000,10.0.0.2:8000,10.0.0.3:8000")]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Address to listen on, without TLS. If the nodes have TLS, it must be a loopback address.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8000")]
     listen: String,
@@ -99,9 +99,14 @@ struct Proxy {
     node_timeout: Duration,
 }
 
-pub(crate) async fn run(global: &Global, Arguments { listen }: Arguments) -> Result<(), Error> {
+/// Runs the proxy until a signal stops it.
+pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move { serve(&global, arguments).await })
+}
+
+async fn serve(global: &Global, Arguments { listen }: Arguments) -> Result<(), Error> {
     global.client()?; // checks the addresses
-    let addresses: Vec<&str> = global.endpoint.iter().map(|url| serve::address_in(url)).collect();
+    let addresses: Vec<&str> = global.endpoint.iter().map(|url| address_in(url)).collect();
     if addresses.contains(&listen.as_str()) {
         return Err(Error::Invalid(format!(
             "the proxy would call itself at {listen}: name the nodes with --endpoint, or set --listen"

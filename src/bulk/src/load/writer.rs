@@ -13,7 +13,7 @@ use watertable_core::model::{
 use watertable_import::{Change, Origin};
 
 use super::{rejects::Rejects, summary::Summary};
-use crate::cli::Error;
+use crate::Error;
 
 /// How often a batch is sent while its outcome is unknown or the cluster is unavailable.
 const ATTEMPTS_MAX: u32 = 5;

@@ -1,7 +1,7 @@
 //! Tests of the items that records result in, and of their comparison with the table.
 
 use super::*;
-use crate::cli::key::parse_attribute;
+use crate::key::parse_attribute;
 
 fn schema() -> KeySchema {
     KeySchema { partition: parse_attribute("id:S").expect("a good attribute"), sort: None }

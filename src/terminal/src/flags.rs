@@ -5,25 +5,26 @@ use std::{io, path::Path};
 use serde_json::json;
 use watertable_client::{ConsumedCapacity, ReturnConsumedCapacity};
 
-use super::json::Form;
+use super::{eprintln, json::Form};
 
 /// The form of items in JSON.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct FormFlag {
+pub struct FormFlag {
     /// Read and print items in DynamoDB's JSON, with types: {"iata": {"S": "TXL"}}.
     #[arg(long)]
     dynamodb_json: bool,
 }
 
 impl FormFlag {
-    pub(super) fn form(self) -> Form {
+    /// The form that the flag selects.
+    pub fn form(self) -> Form {
         Form::of(self.dynamodb_json)
     }
 }
 
 /// Whether to count capacity.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct CapacityFlag {
+pub struct CapacityFlag {
     /// Report the consumed capacity, in DynamoDB's units.
     ///
     /// It is printed on standard error, or with `--output json` as part of the JSON.
@@ -32,23 +33,24 @@ pub(super) struct CapacityFlag {
 }
 
 impl CapacityFlag {
-    pub(super) fn asked(self) -> ReturnConsumedCapacity {
+    /// The capacity that a request asks the node to report.
+    pub fn asked(self) -> ReturnConsumedCapacity {
         if self.capacity { ReturnConsumedCapacity::Total } else { ReturnConsumedCapacity::Unspecified }
     }
 }
 
 /// The consumed capacity as JSON.
-pub(super) fn capacity_json(capacity: &ConsumedCapacity) -> serde_json::Value {
+pub fn capacity_json(capacity: &ConsumedCapacity) -> serde_json::Value {
     json!({ "tableName": capacity.table_name, "capacityUnits": capacity.capacity_units })
 }
 
 /// Prints the consumed capacity on standard error.
-pub(super) fn tell_capacity(capacity: &ConsumedCapacity) {
+pub fn tell_capacity(capacity: &ConsumedCapacity) {
     eprintln!("capacity units of table {}: {}", capacity.table_name, capacity.capacity_units);
 }
 
 /// Reads a file that a person has saved.
-pub(super) fn read_text(path: &Path) -> io::Result<String> {
+pub fn read_text(path: &Path) -> io::Result<String> {
     let text = String::from_utf8(std::fs::read(path)?).map_err(|_| io::Error::other("save it as UTF-8"))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }

@@ -7,6 +7,7 @@ mod writer;
 
 use std::path::PathBuf;
 
+use futures::future::LocalBoxFuture;
 use indicatif::ProgressBar;
 use rejects::Rejects;
 use summary::Summary;
@@ -17,7 +18,7 @@ use watertable_import::{
 };
 use writer::Writer;
 
-use super::{Error, Global, Output, global::PATIENCE, key, output::progress, table::Shape};
+use super::{Error, Global, Output, global::PATIENCE, key, output::progress, shape::Shape};
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
@@ -26,7 +27,7 @@ use super::{Error, Global, Output, global::PATIENCE, key, output::progress, tabl
   watertable load prices.xlsx --table prices --key sku:S --sheet 2026 --type zip:S
   watertable load AWSDynamoDB/ --table orders --key id:S --skip-bad bad.jsonl
   aws dynamodb scan --table-name orders | watertable load - --table orders")]
-pub(super) struct Arguments {
+pub struct Arguments {
     /// A file, a folder, or - for standard input.
     ///
     /// CSV or .xlsx with a header; JSON (lines or an array, plain or with DynamoDB's types); AWS's export to S3 (full and
@@ -100,7 +101,12 @@ struct Spreadsheet {
 
 const HEADING: &str = "Spreadsheets";
 
-pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+/// Loads a file, and prints a summary.
+pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move { load(&global, arguments).await })
+}
+
+async fn load(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let (client, source) = (global.client()?, Source::find(&arguments.file, &arguments.table)?);
     if let Some(path) = arguments.skip_bad.as_ref().filter(|path| path.is_file()) {
         return Err(Error::Invalid(format!("{} exists: --skip-bad needs a new file", path.display())));

@@ -11,6 +11,7 @@ use std::{
 };
 
 use flate2::{Compression, write::GzEncoder};
+use futures::future::LocalBoxFuture;
 use serde_json::json;
 use tokio::time::Instant;
 use watertable_client::{Client, Scan, Table};
@@ -28,7 +29,7 @@ use super::{
 #[command(after_help = "Examples:
   watertable export airports airports.json.gz
   watertable export --table airports --plain | jq .name")]
-pub(super) struct Arguments {
+pub struct Arguments {
     /// The file, or - for standard output. If its name ends in .gz, it is packed with gzip. An existing one is replaced.
     #[arg(default_value = "-")]
     file: PathBuf,
@@ -47,7 +48,12 @@ struct Export {
     output: Output,
 }
 
-pub(super) async fn run(global: &Global, Arguments { file, table, plain }: Arguments) -> Result<(), Error> {
+/// Exports a table, and prints a summary.
+pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move { export(&global, arguments).await })
+}
+
+async fn export(global: &Global, Arguments { file, table, plain }: Arguments) -> Result<(), Error> {
     let extension = file.extension().and_then(|text| text.to_str());
     if let Some(other @ ("zst" | "csv")) = extension {
         return Err(Error::Invalid(format!(

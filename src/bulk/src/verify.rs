@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future::LocalBoxFuture};
 use serde_json::json;
 use tokio::time::Instant;
 use watertable_client::{
@@ -40,7 +40,7 @@ const SHOWN_LETTERS: usize = 200;
 /// The arguments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  watertable verify airports")]
-pub(super) struct Arguments {
+pub struct Arguments {
     /// The name of the table.
     ///
     /// Its stream must have contained new images since the table was created, and no record may have been trimmed.
@@ -48,7 +48,12 @@ pub(super) struct Arguments {
     table: TableName,
 }
 
-pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+/// Compares a table with its stream, and prints the verdict.
+pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move { verify(&global, arguments).await })
+}
+
+async fn verify(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let client = global.client()?;
     let table = client.describe_table(&arguments.table).await?;
     let view = match table.stream {
@@ -120,7 +125,8 @@ async fn drain(subscription: &mut Subscription, fold: &mut Fold) -> Result<Optio
     }
 }
 
-pub(super) async fn scan(
+/// Reads all items of a table consistently. Errors: a key appears twice.
+pub async fn scan(
     client: &Client,
     table: &TableName,
     key: &KeySchema,
@@ -208,16 +214,20 @@ fn shortened(item: &Item) -> String {
 }
 
 /// The items that result from a stream, and the faults found in it.
-pub(super) struct Fold {
+pub struct Fold {
     key: KeySchema,
     view: StreamViewType,
     keys: BTreeMap<ItemKey, Last>,
     shards: BTreeMap<String, SequenceNumber>,
     event_ids: BTreeSet<u128>,
-    pub(super) records: u64,
-    pub(super) disorders: u64,
-    pub(super) doubles: u64,
-    pub(super) breaks: u64,
+    /// How many records were added, including faulty ones.
+    pub records: u64,
+    /// How many records came after a later record of their shard or key.
+    pub disorders: u64,
+    /// How many records repeated an earlier event id.
+    pub doubles: u64,
+    /// How many records had no key, or did not fit the previous image of their item.
+    pub breaks: u64,
     findings: Vec<String>,
 }
 
@@ -228,7 +238,8 @@ struct Last {
 }
 
 impl Fold {
-    pub(super) fn new(key: KeySchema, view: StreamViewType) -> Self {
+    /// The fold of an empty stream.
+    pub fn new(key: KeySchema, view: StreamViewType) -> Self {
         Self {
             key,
             view,
@@ -244,7 +255,7 @@ impl Fold {
     }
 
     /// Adds a record. Returns the key it changed; `None` if the record was discarded as faulty.
-    pub(super) fn add(&mut self, shard: &str, record: Record) -> Option<ItemKey> {
+    pub fn add(&mut self, shard: &str, record: Record) -> Option<ItemKey> {
         self.records += 1;
         let number = record.sequence_number.clone();
         let event = u128::from_str_radix(&record.event_id, 16);
@@ -315,16 +326,18 @@ impl Fold {
         self.keys.get(item_key)?.image.as_ref()
     }
 
-    pub(super) fn items(&self) -> usize {
+    /// How many items exist after the records so far.
+    pub fn items(&self) -> usize {
         self.keys.values().filter(|last| last.image.is_some()).count()
     }
 
-    pub(super) fn faults(&self) -> u64 {
+    /// How many faults of any kind were found.
+    pub fn faults(&self) -> u64 {
         self.disorders + self.doubles + self.breaks
     }
 
     /// The keys whose items differ from the fold.
-    pub(super) fn differing(&self, items: &BTreeMap<ItemKey, Item>) -> Vec<ItemKey> {
+    pub fn differing(&self, items: &BTreeMap<ItemKey, Item>) -> Vec<ItemKey> {
         let all = self.keys.keys().chain(items.keys().filter(|item_key| !self.keys.contains_key(*item_key)));
         all.filter(|item_key| self.image(item_key) != items.get(*item_key)).cloned().collect()
     }

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use watertable_import::{self as import, Entry, Event, Options, Source};
 
 use super::writer::weight;
-use crate::cli::Error;
+use crate::Error;
 
 /// Events pass between the threads together, up to this many or this much memory.
 const CHUNK_EVENTS: usize = 100;

@@ -8,7 +8,7 @@ use super::{Error, json::Form};
 
 /// The placeholders of a command; all its expressions share them.
 #[derive(Debug, Default, clap::Args)]
-pub(super) struct Placeholders {
+pub struct Placeholders {
     /// Define a placeholder '#NAME' for an attribute name in expressions; repeatable.
     #[arg(long = "name", value_name = "#NAME=ATTRIBUTE")]
     names: Vec<String>,
@@ -19,13 +19,13 @@ pub(super) struct Placeholders {
 
 /// Makes expressions from texts. Each gets all placeholders of the command.
 #[derive(Debug)]
-pub(super) struct Expressions {
+pub struct Expressions {
     placeholders: Expression,
 }
 
 impl Placeholders {
     /// Parses the placeholders. Errors: `Invalid`, also if there are placeholders but no expression uses them.
-    pub(crate) fn read(&self, form: Form, used: bool) -> Result<Expressions, Error> {
+    pub fn read(&self, form: Form, used: bool) -> Result<Expressions, Error> {
         let mut placeholders = Expression::default();
         for text in &self.names {
             let (key, name) = pair("--name", text)?;
@@ -43,7 +43,6 @@ impl Placeholders {
     }
 }
 
-#[cfg(test)]
 impl From<Expression> for Expressions {
     fn from(placeholders: Expression) -> Self {
         Self { placeholders }
@@ -52,19 +51,14 @@ impl From<Expression> for Expressions {
 
 impl Expressions {
     /// The expression with this text.
-    pub(crate) fn of(&self, text: impl Into<String>) -> Expression {
+    pub fn of(&self, text: impl Into<String>) -> Expression {
         Expression { text: text.into(), ..self.placeholders.clone() }
     }
 
     /// Builds the update with these clauses; `None` if there are none. The value of a clause `PATH=VALUE` is JSON if it
     /// parses as JSON, otherwise an expression. Nothing is both, because `true`, `false` and `null` are reserved words.
     /// Paths may contain reserved words.
-    pub(crate) fn update(
-        &self,
-        form: Form,
-        set: &[String],
-        remove: &[String],
-    ) -> Result<Option<Expression>, Error> {
+    pub fn update(&self, form: Form, set: &[String], remove: &[String]) -> Result<Option<Expression>, Error> {
         let mut update = self.of("");
         for (at, text) in set.iter().enumerate() {
             let (path, value) = pair("--set", text)?;
@@ -97,10 +91,10 @@ impl Expressions {
 }
 
 /// Abbreviated conditions; neither is a valid expression.
-pub(super) const SHORT: [&str; 2] = ["exists", "not-exists"];
+pub const SHORT: [&str; 2] = ["exists", "not-exists"];
 
 /// A condition that may be one of [`SHORT`], written out.
-pub(super) async fn written_out(
+pub async fn written_out(
     client: &Client,
     table: &TableName,
     condition: Expression,

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use watertable_core::model::{ItemKey, TableName};
 use watertable_import::{Change, Column, Duplicates};
 
-use crate::cli::{
+use crate::{
     Output,
     json::Form,
     output::{print_json, print_line},

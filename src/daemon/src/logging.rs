@@ -14,7 +14,7 @@ use tracing_subscriber::{
     registry,
 };
 
-use crate::cli::{
+use crate::{
     Error,
     escape::{Escaping, escape},
 };
@@ -22,8 +22,9 @@ use crate::cli::{
 /// The packages of version 0.3; [`MOVED`] leads to the others. Log lines name the package and the module that they are from.
 const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
 /// Modules that are in other packages than in version 0.3: their targets there, and their targets now.
-const MOVED: [(&str, &str); 15] = [
+const MOVED: [(&str, &str); 16] = [
     ("watertable_commands::bench", "watertable_bench"),
+    ("watertable_commands::cli::node", "watertable_daemon"),
     ("watertable_commands::terminal", "watertable_terminal"),
     ("watertable_engine::archive", "watertable_archive"),
     ("watertable_engine::encryption", "watertable_encryption"),
@@ -46,7 +47,7 @@ const OTHER_TARGETS: [&str; 12] = [
 ];
 
 /// Starts logging to standard error.
-pub(crate) fn log_to_stderr(filter: &str, format: &str) -> Result<(), Error> {
+pub fn log_to_stderr(filter: &str, format: &str) -> Result<(), Error> {
     let Filter { targets, unknown } = Filter::parse(filter)?;
     let lines = layer(format, io::stderr, io::stderr().is_terminal())?;
     let set = registry().with(lines.with_filter(targets)).try_init();

@@ -15,7 +15,7 @@ const QUIET: Duration = Duration::from_secs(1);
 /// Which records are meant, apart from their time.
 #[derive(Debug, clap::Args)]
 #[group(id = "selection", multiple = true)]
-pub(super) struct SelectionFlags {
+pub struct SelectionFlags {
     /// Only the item with this key, or the items with this partition key, as JSON.
     #[arg(long)]
     key: Option<String>,
@@ -28,16 +28,13 @@ pub(super) struct SelectionFlags {
 }
 
 impl SelectionFlags {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether none of the flags was given.
+    pub fn is_empty(&self) -> bool {
         self.words().is_empty()
     }
 
-    pub(super) fn within(
-        &self,
-        from_ms: u64,
-        to_ms: Option<u64>,
-        form: Form,
-    ) -> Result<RecordSelection, Error> {
+    /// The records that the flags select in a range of time. `form` is the form of the key.
+    pub fn within(&self, from_ms: u64, to_ms: Option<u64>, form: Form) -> Result<RecordSelection, Error> {
         let key = self.key.as_ref().map(|key| form.parse(key)).transpose()?;
         Ok(RecordSelection {
             from_ms,
@@ -49,7 +46,7 @@ impl SelectionFlags {
     }
 
     /// The flags as they are typed into a shell.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub fn words(&self) -> Vec<String> {
         let flags = [("key", self.key.as_slice()), ("filter", &self.filter), ("text", self.text.as_slice())];
         flags
             .into_iter()
@@ -59,17 +56,17 @@ impl SelectionFlags {
 }
 
 /// A flag with its value, quoted for a shell.
-pub(super) fn quoted(flag: &str, value: &str) -> String {
+pub fn quoted(flag: &str, value: &str) -> String {
     format!("--{flag}={}", shell_word(value))
 }
 
 /// A text that a shell takes as one word, and does not expand.
-pub(super) fn shell_word(text: &str) -> String {
+pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// A time in ms since 1970.
-pub(super) fn parse_moment(text: &str) -> Result<u64, String> {
+pub fn parse_moment(text: &str) -> Result<u64, String> {
     let moment = if text == "now" { Some(time::now_ms()) } else { time::parse_time(text) };
     moment
         .ok_or_else(|| format!("{text} is not now, a time like 2026-01-31T14:02:00+01:00 or an age like 5m"))

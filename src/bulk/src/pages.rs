@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use watertable_client::{self as client, Client, ConsumedCapacity, IndexKind, Page, Query, Scan, Select};
 use watertable_core::model::{AttributeName, Item, TableName};
@@ -23,7 +24,7 @@ const CELL_LETTERS: usize = 40;
 
 /// The options of queries and scans.
 #[derive(Debug, clap::Args)]
-pub(super) struct PageFlags {
+pub struct PageFlags {
     /// Read this index instead of the table.
     ///
     /// A global index is usually milliseconds behind the table.
@@ -59,7 +60,7 @@ pub(super) struct PageFlags {
 
 /// Which segment to scan.
 #[derive(Debug, clap::Args)]
-pub(super) struct SegmentFlags {
+pub struct SegmentFlags {
     /// Number of the segment to scan, from 0.
     ///
     /// Several scans can share a table this way, each with its own segment.
@@ -101,7 +102,30 @@ impl PageFlags {
     }
 }
 
-pub(super) async fn query(
+/// Prints the items that meet a key condition.
+pub fn query<'a>(
+    output: Output,
+    client: &'a Client,
+    table: &'a TableName,
+    key: &'a str,
+    reverse: bool,
+    flags: &'a PageFlags,
+) -> LocalBoxFuture<'a, Result<(), Error>> {
+    Box::pin(print_query(output, client, table, key, reverse, flags))
+}
+
+/// Prints the items of a table, or of a segment.
+pub fn scan<'a>(
+    output: Output,
+    client: &'a Client,
+    table: &'a TableName,
+    segment: &'a SegmentFlags,
+    flags: &'a PageFlags,
+) -> LocalBoxFuture<'a, Result<(), Error>> {
+    Box::pin(print_scan(output, client, table, segment, flags))
+}
+
+async fn print_query(
     output: Output,
     client: &Client,
     table: &TableName,
@@ -127,7 +151,7 @@ pub(super) async fn query(
     Printer::new(output, source.keys, flags).print(query.start.clone(), read).await
 }
 
-pub(super) async fn scan(
+async fn print_scan(
     output: Output,
     client: &Client,
     table: &TableName,

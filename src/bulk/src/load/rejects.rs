@@ -5,7 +5,7 @@ use std::{fs::File, io::Write, path::PathBuf, sync::Arc};
 use indicatif::ProgressBar;
 use watertable_import::Origin;
 
-use crate::cli::Error;
+use crate::Error;
 
 /// Bad entries. Their file is created for the first.
 pub(super) struct Rejects {

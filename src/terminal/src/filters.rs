@@ -2,10 +2,10 @@
 
 use watertable_core::delivery::{Filter, mistake_in};
 
-use super::Error;
+use super::{Error, eprintln};
 
 /// Warns of the mistakes that a node must accept, because AWS does. Errors: a pattern is invalid.
-pub(super) fn check(patterns: &[String]) -> Result<(), Error> {
+pub fn check(patterns: &[String]) -> Result<(), Error> {
     Filter::parse(patterns).map_err(|error| Error::Invalid(format!("{error} {}", error.reason)))?;
     patterns
         .iter()
