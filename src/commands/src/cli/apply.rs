@@ -40,7 +40,8 @@ const ATTEMPTS_MAX: u32 = 10;
 The command never deletes or replaces a table, and changes nothing if the template has an error.
 It deletes the global indexes and triggers that this template created earlier and no longer lists.
 If the template says so, it also replaces a stream, turns on time to live, or turns off point-in-time recovery.
-It does not ask for confirmation, and applying the old template again does not bring back a trigger's position, expired items or recovery history. Check with --dry-run first.")]
+Applying the old template again does not bring back a trigger's position, expired items or recovery history.
+The command does not ask for confirmation, so check with --dry-run first.")]
 pub(super) struct Arguments {
     /// A template of CloudFormation or SAM, in YAML or JSON.
     file: PathBuf,

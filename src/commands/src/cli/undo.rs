@@ -59,9 +59,9 @@ const OUTCOMES: [(UndoOutcome, &str, &str, &str); 7] = [
 #[command(
     after_help = "Examples:\n  watertable undo airports --from 10m\n  watertable undo airports --from \
     2026-01-31T14:02:00Z --to 2026-01-31T14:05:00Z --filter '{\"eventName\": [\"REMOVE\"]}' --yes\n\n\
-    An undo overwrites each selected item with its version from before the first selected change, and deletes the item if it \
-    did not exist then. An item with a later change that is not selected is left alone. The undo's writes are ordinary \
-    changes: triggers and consumers get them, and a second undo can take them back."
+    An undo overwrites each selected item with its version from before the first selected change.\n\
+    If the item did not exist then, the undo deletes it. An item with a later change that is not selected is left alone.\n\
+    The undo's writes are ordinary changes: triggers and consumers get them, and a second undo can take them back."
 )]
 pub(super) struct Arguments {
     /// The name of the table. Its stream must have old images.
