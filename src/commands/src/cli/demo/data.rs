@@ -1,167 +1,87 @@
-//! The data of `demo`: weather stations that send reports, and sometimes fall silent.
+//! The demo's table and its items: users who sign up, verify their e-mail address, change plans and delete their account.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use watertable_client::{NewTable, StreamViewType};
+use watertable_core::model::{
+    AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName,
+};
 
-use tokio::task::JoinSet;
-use tokio::time::sleep;
-use watertable_client::{BatchWrite, Client, Kind, Table, WriteOptions};
-use watertable_core::model::{AttributeName, AttributeValue, Item, Number, TableName};
+pub(super) const USERS: usize = 48;
+/// The table's partitions after the split. It is created with half as many.
+pub(super) const PARTITIONS: u32 = 4;
+pub(super) const STREAM_VIEW: StreamViewType = StreamViewType::NewAndOldImages;
 
-use super::{Board, PARTITIONS};
-use crate::cli::Error;
+/// The names of the attributes.
+pub(super) const ID: &str = "id";
+pub(super) const EMAIL: &str = "email";
+pub(super) const VERIFIED: &str = "verified";
+pub(super) const PLAN: &str = "plan";
+const VERSION: &str = "version";
 
-/// The places of the stations. The weather is made up.
-pub(crate) const PLACES: [&str; 48] = [
-    "amsterdam",
-    "athens",
-    "auckland",
-    "bamako",
-    "bergen",
-    "berlin",
-    "bogota",
-    "brest",
-    "cairo",
-    "cape town",
-    "chennai",
-    "dakar",
-    "dublin",
-    "geneva",
-    "hanoi",
-    "havana",
-    "helsinki",
-    "hobart",
-    "istanbul",
-    "jakarta",
-    "kathmandu",
-    "kyoto",
-    "la paz",
-    "lima",
-    "lisbon",
-    "lusaka",
-    "madrid",
-    "manila",
-    "montreal",
-    "muscat",
-    "nairobi",
-    "nuuk",
-    "oslo",
-    "palermo",
-    "perth",
-    "prague",
-    "quito",
-    "reykjavik",
-    "riga",
-    "rome",
-    "seoul",
-    "sofia",
-    "tallinn",
-    "tbilisi",
-    "tromso",
-    "valencia",
-    "vienna",
-    "zurich",
-];
+/// An account's plan after each of its writes. The first write is the sign-up, and the second verifies the address.
+const PLANS: [&str; 6] = ["free", "free", "pro", "team", "pro", "free"];
+/// The fewest writes to an account before it is deleted.
+const LIFETIME_MIN: usize = 3;
 
-/// Writers per partition.
-const WRITERS: usize = 2;
-
-/// Stations per batch.
-const BATCH: usize = 24;
-
-/// One of this many writes removes a station; the station's next write adds it again.
-const REMOVES: u64 = 9;
-
-/// Puts the first report of every station; returns the number of stations.
-pub(crate) async fn fill(client: &Client, table: &Table, board: &Board) -> Result<usize, Error> {
-    for places in PLACES.chunks(BATCH) {
-        let put = |place: &&str| BatchWrite::Put(table.name.clone(), weather(place, 0));
-        client.batch_write(&places.iter().map(put).collect::<Vec<_>>()).await?;
-        board.acknowledged.fetch_add(places.len() as u64, Ordering::Relaxed);
-    }
-    Ok(PLACES.len())
+pub(super) fn table_name() -> TableName {
+    TableName::parse("users").expect("a valid table name")
 }
 
-/// Starts the writers. Each has its own stations, all in one partition, before and after the split.
-pub(crate) fn write(client: &Client, table: &Table, board: &Arc<Board>, pace: Duration) -> JoinSet<()> {
-    let mut stations: BTreeMap<(usize, usize), Vec<&'static str>> = BTreeMap::new();
-    for (number, place) in PLACES.into_iter().enumerate() {
-        let hash = table.key.key_of_key(&key(place)).expect("a key of this table").hash();
-        let partition = (hash / (u64::MAX / u64::from(PARTITIONS) + 1)) as usize;
-        stations.entry((partition, number % WRITERS)).or_default().push(place);
+pub(super) fn new_table() -> NewTable {
+    let partition = KeyAttribute { name: attribute(ID), kind: KeyType::S };
+    NewTable {
+        name: table_name(),
+        key: KeySchema { partition, sort: None },
+        indexes: Vec::new(),
+        stream: Some(STREAM_VIEW),
+        partitions: PARTITIONS / 2,
+        retention_ms: 0, // the default
     }
-    let mut writers = JoinSet::new();
-    for ((partition, _), mine) in stations {
-        writers.spawn(report_weather(
-            client.clone(),
-            table.name.clone(),
-            board.clone(),
-            partition,
-            mine,
-            pace,
-        ));
-    }
-    writers
 }
 
-/// Runs one writer. Every write must change its item, because otherwise it has no record.
-async fn report_weather(
-    client: Client,
-    table: TableName,
-    board: Arc<Board>,
-    partition: usize,
-    mine: Vec<&'static str>,
-    pace: Duration,
-) {
-    let mut count = partition as u64;
-    let mut reports: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut present: BTreeSet<&str> = mine.iter().copied().collect();
-    while !board.stop.load(Ordering::Relaxed) {
-        count += 1;
-        let place = mine[count as usize % mine.len()];
-        let options = WriteOptions::default();
-        let remove = count.is_multiple_of(REMOVES) && present.remove(place);
-        let result = if remove {
-            client.delete_item(&table, &key(place), options).await
-        } else {
-            let report = reports.entry(place).or_default();
-            *report += 1;
-            present.insert(place);
-            client.put_item(&table, &weather(place, *report), options).await
-        };
-        match result {
-            Ok(_) => board.acknowledged(partition),
-            Err(error) => {
-                if error.kind() == Kind::Unknown {
-                    board.unknown.fetch_add(1, Ordering::Relaxed);
-                }
-                // The item may exist or not. So the next write puts a new report, which changes the item in both cases.
-                present.remove(place);
+/// The key of the user with this number.
+pub(super) fn key(user: usize) -> Item {
+    Item::from_iter([(attribute(ID), AttributeValue::S(id(user)))])
+}
+
+/// A user's item at a version, or `None` if that version deletes the account. Version 0 is the first sign-up, and the
+/// user signs up again after each deletion.
+///
+/// The item includes the version, so it differs from all of the user's earlier items. That matters to the verdict: a
+/// write that changes nothing has no record in the stream.
+pub(super) fn account(user: usize, version: usize) -> Option<Item> {
+    // Lifetimes differ between users, so that all kinds of changes happen at the same time.
+    let lifetime = LIFETIME_MIN + user % (PLANS.len() - LIFETIME_MIN + 1);
+    let age = version % (lifetime + 1);
+    if age == lifetime {
+        return None;
+    }
+    let version = Number::parse(&version.to_string()).expect("an integer is a number");
+    let mut item = key(user);
+    item.insert(attribute(EMAIL), AttributeValue::S(format!("{}@example.com", id(user))));
+    item.insert(attribute(VERIFIED), AttributeValue::Bool(age > 0));
+    item.insert(attribute(PLAN), AttributeValue::S(PLANS[age].to_owned()));
+    item.insert(attribute(VERSION), AttributeValue::N(version));
+    Some(item)
+}
+
+fn id(user: usize) -> String {
+    format!("user-{user:03}")
+}
+
+fn attribute(name: &str) -> AttributeName {
+    AttributeName::parse(name).expect("a valid attribute name")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_version_changes_the_account() {
+        for user in 1..=USERS {
+            for version in 0..20 {
+                assert_ne!(account(user, version), account(user, version + 1));
             }
         }
-        sleep(pace).await;
     }
-}
-
-pub(crate) fn attribute(text: &str) -> AttributeName {
-    AttributeName::parse(text).expect("a good name")
-}
-
-fn key(place: &str) -> Item {
-    [(attribute("station"), AttributeValue::S(place.to_owned()))].into_iter().collect()
-}
-
-/// The report with this number. The same number always gives the same report.
-pub(crate) fn weather(place: &str, report: u64) -> Item {
-    let seed = place.bytes().fold(report, |seed, byte| seed.wrapping_mul(31).wrapping_add(u64::from(byte)));
-    let swing = (report as f64 / 7.0 + place.len() as f64).sin() * 80.0;
-    let number = |text: String| AttributeValue::N(Number::parse(&text).expect("digits"));
-    let mut item = key(place);
-    item.insert(attribute("report"), number(report.to_string()));
-    item.insert(attribute("celsius"), number(format!("{:.1}", (swing + 120.0) / 10.0)));
-    let wind = ["calm", "breeze", "strong", "gale", "storm"][(seed >> 3) as usize % 5];
-    item.insert(attribute("wind"), AttributeValue::S(wind.to_owned()));
-    item
 }
