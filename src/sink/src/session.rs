@@ -182,7 +182,8 @@ impl Sink<'_> {
         let is_begun = saved.copy > 0 && !self.options.copies_again;
         if is_begun && !saved.table.selection.is_like(&table.selection) {
             return Err(Error::Invalid(format!(
-                "the sink of table {} was begun with other options ({}): give the same, or begin anew with --copy-again",
+                "the sink of table {} was begun with other options ({}): give the same options, or give --copy-again to \
+                 discard the saved progress and copy the table again",
                 table.name,
                 saved.table.selection.flags()
             )));
@@ -250,9 +251,11 @@ impl Sink<'_> {
                 self.gaps.borrow_mut().insert(at);
                 Err(Error::Unavailable(missed(&tables[at])))
             }
-            Break::Gap(at) => {
-                Err(Error::Stopped(format!("{}. --copy-again begins anew", missed(&tables[at]))))
-            }
+            Break::Gap(at) => Err(Error::Stopped(format!(
+                "{}. To go on without those changes, start the sink with --copy-again, which sends the table's \
+                 current items",
+                missed(&tables[at])
+            ))),
         }
     }
 

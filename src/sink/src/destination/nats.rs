@@ -246,7 +246,8 @@ impl<'a> Nats<'a> {
 
 fn lost(subject: &str) -> Error {
     Error::Stopped(format!(
-        "the stream of {subject} has lost messages that it had acknowledged. --copy-again begins anew"
+        "the stream of {subject} has lost messages that it had acknowledged. To go on, start the sink with \
+         --copy-again, which sends the table's current items and skips the changes that were not sent yet"
     ))
 }
 
