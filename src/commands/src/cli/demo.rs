@@ -217,11 +217,12 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    /// Prints the function's latest change at intervals. Never returns.
+    /// Prints one of the function's latest changes at intervals. Never returns.
     async fn print_samples(&self) {
-        loop {
+        // Most changes are modifications. Taking turns lets even a short run show sign-ups and deletions.
+        for event_name in ["MODIFY", "REMOVE", "INSERT", "MODIFY"].into_iter().cycle() {
             sleep(SAMPLE_INTERVAL).await;
-            if let Some(sample) = self.function.take_sample() {
+            if let Some(sample) = self.function.take_sample(event_name) {
                 self.printer.sample(&sample);
             }
             self.printer.progress(self.writers.counts().acknowledged, self.function.deliveries());

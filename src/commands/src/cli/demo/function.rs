@@ -1,5 +1,6 @@
 //! The function that the demo's trigger calls: an HTTP server on loopback that records what it receives.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::{Router, body::Bytes, extract::State, http::StatusCode, routing::post};
@@ -23,10 +24,13 @@ pub(super) struct Function {
     _server: JoinSet<std::io::Result<()>>,
 }
 
+#[derive(Default)]
 struct Received {
-    /// The event id of every delivery in order of arrival, repeats included. `None` once recording has stopped.
-    event_ids: Option<Vec<String>>,
-    latest: Option<Sample>,
+    /// The event id of every delivery in order of arrival, repeats included.
+    event_ids: Vec<String>,
+    /// By event name: the latest change since a sample was last taken.
+    latest: BTreeMap<String, Sample>,
+    is_recording_stopped: bool,
 }
 
 /// The body of a call.
@@ -61,7 +65,7 @@ impl Function {
             |error| Error::Node(format!("the demo's function cannot listen on 127.0.0.1: {error}"));
         let listener = TcpListener::bind("127.0.0.1:0").await.map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
-        let received = Arc::new(Mutex::new(Received { event_ids: Some(Vec::new()), latest: None }));
+        let received = Arc::new(Mutex::new(Received::default()));
         let router = Router::new().route(PATH, post(on_call)).with_state(received.clone());
         let mut server = JoinSet::new();
         server.spawn(axum::serve(listener, router).into_future());
@@ -86,22 +90,23 @@ impl Function {
 
     /// The event id of every delivery so far in order of arrival, repeats included.
     pub(super) fn event_ids(&self) -> Vec<String> {
-        lock(&self.received).event_ids.clone().unwrap_or_default()
+        lock(&self.received).event_ids.clone()
     }
 
     /// The number of deliveries so far, repeats included.
     pub(super) fn deliveries(&self) -> usize {
-        lock(&self.received).event_ids.as_ref().map_or(0, Vec::len)
+        lock(&self.received).event_ids.len()
     }
 
-    /// The latest change, unless it has been taken before.
-    pub(super) fn take_sample(&self) -> Option<Sample> {
-        lock(&self.received).latest.take()
+    /// A change that has arrived since the last sample was taken. If possible, it has the preferred event name.
+    pub(super) fn take_sample(&self, preferred_name: &str) -> Option<Sample> {
+        let mut latest = std::mem::take(&mut lock(&self.received).latest);
+        latest.remove(preferred_name).or_else(|| latest.into_values().next())
     }
 
     /// Frees the recorded event ids, and records no more. The function still accepts calls.
     pub(super) fn stop_recording(&self) {
-        lock(&self.received).event_ids = None;
+        *lock(&self.received) = Received { is_recording_stopped: true, ..Received::default() };
     }
 }
 
@@ -110,12 +115,13 @@ async fn on_call(State(received): State<Arc<Mutex<Received>>>, body: Bytes) -> S
     let now_ms = time::now_ms();
     let Ok(batch) = serde_json::from_slice::<Batch>(&body) else { return StatusCode::BAD_REQUEST };
     let mut received = lock(&received);
+    if received.is_recording_stopped {
+        return StatusCode::OK;
+    }
     for event in batch.events {
-        if let Some(event_ids) = &mut received.event_ids {
-            event_ids.push(event.event_id.clone());
-        }
+        received.event_ids.push(event.event_id.clone());
         let delay_ms = now_ms.saturating_sub(event.committed_ms);
-        received.latest = Some(Sample { event, delay_ms });
+        received.latest.insert(event.event_name.clone(), Sample { event, delay_ms });
     }
     StatusCode::OK
 }
