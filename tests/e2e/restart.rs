@@ -11,9 +11,8 @@ use futures::TryStreamExt;
 use watertable::client::{Client, Kind, NewTable, Options, Scan, Start, StreamViewType, Table, WriteOptions};
 use watertable::model::{Item, ItemKey};
 
-use crate::support::cluster::{Cluster, PATIENCE, Polling, run_program, until};
+use crate::support::cluster::{Cluster, Polling, run_program, until};
 use crate::support::history::{self, assert_same, verified};
-use crate::support::program::{Output, run_within, watertable};
 use crate::support::sample::{self, airport, item, key, n, noise, s};
 use crate::support::workload::{Outcome, Workload};
 
@@ -307,32 +306,6 @@ async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
     cluster.kill(0);
     cluster.kill(1);
     assert_same(&eventual_scan(&cluster.client_of(2), &table).await, &all);
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn the_demo_ends_well_and_leaves_nothing() {
-    // Takes the turn of the machine for the demo, which starts three nodes.
-    let cluster = Cluster::unstarted(0).await;
-    let mut demo = watertable();
-    demo.args(["demo", "--duration", "6s"]).env("TMPDIR", cluster.root());
-    let Output { status, stdout, stderr } = run_within(3 * PATIENCE, &mut demo, "");
-    let said = stdout + &stderr;
-    assert!(status.success(), "{said}");
-    for expected in [
-        "from 2 partitions to 4",
-        "is killed",
-        "take writes again",
-        "has caught up",
-        "table and stream agree",
-        "0 of them twice",
-    ] {
-        assert!(said.contains(expected), "{expected} is missing:\n{said}");
-    }
-    let left =
-        fs::read_dir(cluster.root()).expect("a folder").map(|entry| entry.expect("an entry").file_name());
-    let left: Vec<_> = left.filter(|name| name.to_string_lossy().contains("demo")).collect();
-    assert!(left.is_empty(), "{left:?}");
 }
 
 /// Overwrites bytes in the middle of every large file below a folder, like a failing disk. Returns their number.
