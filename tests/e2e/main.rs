@@ -3,7 +3,7 @@
 //! They are one test binary, so that it links once. At most two tests run nodes at a time (`support::cluster::Cluster`): they
 //! mostly wait, but more clusters on a machine with two cores would test its scheduler.
 //!
-//! `cargo test` runs a few for each feature. The others are marked `#[ignore = "slow"]`, and the gate runs them:
+//! `cargo test` runs a few for each feature. The others are marked `#[ignore = "slow"]`, and `.ci/long suites` runs them. So does
 //! `cargo test --test e2e -- --ignored`. Mark a test so if it takes long, needs Linux, or waits for a timer of the
 //! product.
 //!
@@ -27,6 +27,7 @@ mod connections;
 mod consumer_returns;
 mod consumers;
 mod corpus;
+mod demo;
 mod deprecated;
 mod discard;
 mod disk;

@@ -1,14 +1,14 @@
-//! The commands on the pages run as they are written; only their addresses are replaced, and clients get a
-//! timeout that outlasts elections.
+//! The commands on the pages run as they are written, with three changes: their addresses are replaced, clients get a
+//! timeout that outlasts elections, and a benchmark runs for only a second.
 //!
 //! Every command in a `sh` block must succeed, except for those of [`OTHER_TOOLS`]. A `text` block is the output of the
-//! command before it.
+//! command before it. A `log` block is an excerpt of that output, in which numbers may differ from run to run.
+//! `tests/manual` runs the examples in Python, and compares their output.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::markdown::Page;
 use crate::support::address::{Reservation, reserve};
 use crate::support::cluster::{PATIENCE, until};
-use crate::support::program::{self, PROGRAM};
+use crate::support::program;
 
 const HOST: &str = "127.0.0.1:";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8000";
@@ -41,7 +41,10 @@ impl Terminal {
     /// Runs the commands of a page, in order.
     async fn follow(&mut self, path: &str) {
         let mut output = None;
+        let mut previous_language = String::new();
         for block in Page::read(path).code {
+            let is_after_python = previous_language == "python";
+            previous_language.clone_from(&block.language);
             match block.language.as_str() {
                 "sh" => {
                     let text = block.text.replace("\\\n", "");
@@ -49,6 +52,15 @@ impl Terminal {
                         output = self.enter(line).await.or(output);
                     }
                 }
+                "log" => {
+                    let output = output.as_deref().expect("a command comes before its output");
+                    assert!(
+                        is_excerpt(&block.text, output),
+                        "{path} shows\n{}\nbut the output is\n{output}",
+                        block.text
+                    );
+                }
+                "text" if is_after_python => {}
                 "text" => assert_eq!(output.as_deref().map(str::trim), Some(block.text.as_str()), "{path}"),
                 _ => {}
             }
@@ -60,6 +72,7 @@ impl Terminal {
     async fn enter(&mut self, line: &str) -> Option<String> {
         let (line, _comment) = line.split_once("  # ").unwrap_or((line, ""));
         let line = self.replace_addresses(&line.trim().replace("cargo run -- ", "watertable "));
+        let line = shorten_benchmark(line);
         if let Some(assignments) = line.strip_prefix("export ") {
             let pairs = assignments.split(' ').map(|pair| pair.split_once('=').expect("NAME=VALUE"));
             self.variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -101,7 +114,8 @@ impl Terminal {
 
     /// The shell is replaced by the command, so that killing the child ends the command.
     fn shell(&mut self, line: &str) -> Command {
-        let programs = Path::new(PROGRAM).parent().expect("the program is in a folder");
+        let watertable = program::path();
+        let programs = watertable.parent().expect("the program is in a folder");
         let mut command = program::command("sh");
         command.args(["-c", &format!("PATH=\"$0:$PATH\"; exec {line}")]).arg(programs);
         command.current_dir(self.folder.path()).env("TMPDIR", self.folder.path());
@@ -130,6 +144,37 @@ impl Drop for Terminal {
             let _ = server.wait();
         }
     }
+}
+
+fn shorten_benchmark(line: String) -> String {
+    if !line.starts_with("watertable bench ") {
+        return line;
+    }
+    let mut words: Vec<&str> = line.split(' ').collect();
+    if let Some(flag) = words.iter().position(|word| *word == "--duration") {
+        words[flag + 1] = "1s";
+    }
+    words.join(" ")
+}
+
+/// Whether each line of the excerpt is a line of the output, in the same order. A line `...` stands for lines that are
+/// left out. Numbers and the spaces that align them may differ.
+fn is_excerpt(excerpt: &str, output: &str) -> bool {
+    let mut remaining = output.lines().map(without_numbers);
+    let mut expected = excerpt.lines().filter(|line| line.trim() != "...").map(without_numbers);
+    expected.all(|line| remaining.any(|printed| printed == line))
+}
+
+fn without_numbers(line: &str) -> String {
+    line.chars().filter(|letter| !letter.is_ascii_digit() && *letter != ' ').collect()
+}
+
+#[test]
+fn an_excerpt_may_differ_only_in_numbers_and_left_out_lines() {
+    let output = "start\n 9.5 s  Killing node 2\nmore\n  1200 writes\n";
+    assert!(is_excerpt("10.1 s  Killing node 3\n...\n   980 writes", output));
+    assert!(!is_excerpt("10.1 s  Stopping node 3", output));
+    assert!(!is_excerpt("980 writes\n10.1 s  Killing node 3", output));
 }
 
 fn is_ready(address: &str) -> bool {

@@ -1,4 +1,6 @@
 //! This version opens the data directories of every release: it gives the same answers, continues, and survives a kill.
+//!
+//! `cargo test` opens the directories of the newest release. The tests of older releases are marked as slow.
 
 use std::path::Path;
 
@@ -7,7 +9,7 @@ use serde_json::Value;
 
 use super::compare::assert_kept;
 use super::deployment::{Deployment, list};
-use super::golden::{GOLDEN, Program, read_json, releases, releases_since};
+use super::golden::{GOLDEN, Program, newest_release, older_releases_since, read_json};
 use super::populate::Saved;
 use super::{answers, archive, resume};
 use crate::support::cluster::{Node, until};
@@ -104,35 +106,60 @@ pub async fn upgrade(folder: &Path, name: &str, recording: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_every_release_is_upgraded() {
-    for release in releases() {
+async fn a_node_of_the_newest_release_is_upgraded() {
+    upgrade(&newest_release(), "node", "node").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_sled_and_a_cut_catalog_log_is_upgraded() {
+    upgrade(&newest_release(), "sled", "sled").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_node_is_upgraded() {
+    upgrade(&newest_release(), "encrypted", "encrypted").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_of_the_newest_release_are_upgraded() {
+    upgrade(&newest_release(), "cluster", "cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_node_of_every_older_release_is_upgraded() {
+    for release in older_releases_since((0, 1)) {
         upgrade(&release, "node", "node").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_sled_and_a_cut_catalog_log_is_upgraded() {
-    for release in releases() {
+#[ignore = "slow"]
+async fn an_older_node_with_sled_and_a_cut_catalog_log_is_upgraded() {
+    for release in older_releases_since((0, 1)) {
         upgrade(&release, "sled", "sled").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_encrypted_node_is_upgraded() {
-    for release in releases_since((0, 2)) {
+#[ignore = "slow"]
+async fn an_older_encrypted_node_is_upgraded() {
+    for release in older_releases_since((0, 2)) {
         upgrade(&release, "encrypted", "encrypted").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_of_every_release_are_upgraded() {
-    for release in releases() {
+#[ignore = "slow"]
+async fn three_nodes_of_every_older_release_are_upgraded() {
+    for release in older_releases_since((0, 1)) {
         upgrade(&release, "cluster", "cluster").await;
     }
 }
 
 /// In 0.2's cluster, the first node is the preferred leader of too many partitions.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn three_nodes_of_0_2_give_the_same_answers_after_the_planner_has_balanced_them() {
     let release = Path::new(GOLDEN).join("0.2");
     let recording: Recording = read_json(&release.join("cluster.json"));
@@ -146,12 +173,14 @@ async fn three_nodes_of_0_2_give_the_same_answers_after_the_planner_has_balanced
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_of_0_1_is_upgraded_after_0_2_has_failed_to_start_on_it() {
     upgrade(&Path::new(GOLDEN).join("0.1"), "node-after-0.2", "node").await;
 }
 
 /// The failed start has given only the first node a secret.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn three_nodes_of_0_1_are_upgraded_after_0_2_has_failed_to_start_on_them() {
     upgrade(&Path::new(GOLDEN).join("0.1"), "cluster-after-0.2", "cluster").await;
 }

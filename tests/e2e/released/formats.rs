@@ -31,23 +31,34 @@ fn every_format_has_a_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_every_format_is_read_and_takes_writes() {
-    let golden = Path::new(GOLDEN);
-    for name in archives() {
-        let mut recording: Recording = read_json(&golden.join(format!("{name}.json")));
-        if ["format-2", "format-3"].contains(&name.as_str()) {
-            number_as_written(&mut recording.answers);
-        }
-        if recording.saved.is_some() {
-            upgrade(golden, &name, &name).await;
-            continue;
-        }
-        let mut nodes = recording.unpack(&golden.join(format!("{name}.tar.gz")), &Program::present()).await;
-        recording.start_and_compare(&mut nodes).await;
-        resume_shipping(&nodes).await;
-        write_order(&nodes).await;
-        assert_survives_kill(&mut nodes).await;
+async fn a_directory_of_the_newest_format_is_read_and_takes_writes() {
+    assert_is_read_and_takes_writes(&format!("format-{NEWEST}")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_directory_of_every_older_format_is_read_and_takes_writes() {
+    let newest = format!("format-{NEWEST}");
+    for name in archives().iter().filter(|name| **name != newest) {
+        assert_is_read_and_takes_writes(name).await;
     }
+}
+
+async fn assert_is_read_and_takes_writes(name: &str) {
+    let golden = Path::new(GOLDEN);
+    let mut recording: Recording = read_json(&golden.join(format!("{name}.json")));
+    if ["format-2", "format-3"].contains(&name) {
+        number_as_written(&mut recording.answers);
+    }
+    if recording.saved.is_some() {
+        upgrade(golden, name, name).await;
+        return;
+    }
+    let mut nodes = recording.unpack(&golden.join(format!("{name}.tar.gz")), &Program::present()).await;
+    recording.start_and_compare(&mut nodes).await;
+    resume_shipping(&nodes).await;
+    write_order(&nodes).await;
+    assert_survives_kill(&mut nodes).await;
 }
 
 /// The builds that wrote formats 2 and 3 numbered records as 0.1 did, and records keep their numbers. 0.2 showed them in

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::support::program::{self, PROGRAM, run};
+use crate::support::program::{self, run};
 
 pub const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/golden");
 
@@ -30,7 +30,7 @@ impl Program {
 
     /// The program under test.
     pub fn present() -> Self {
-        Self { path: PROGRAM.into(), version: parse_version(env!("CARGO_PKG_VERSION")) }
+        Self { path: program::path(), version: parse_version(env!("CARGO_PKG_VERSION")) }
     }
 
     /// Like `0.2`.
@@ -66,6 +66,20 @@ pub fn releases_since(version: (u32, u32)) -> Vec<PathBuf> {
 
 pub fn releases() -> Vec<PathBuf> {
     releases_since((0, 1))
+}
+
+pub fn newest_release() -> PathBuf {
+    let newest = releases().into_iter().max_by_key(|folder| parse_version(file_name(folder)));
+    newest.expect("at least one release is recorded")
+}
+
+/// The folders of the releases since a version, without the newest release.
+pub fn older_releases_since(version: (u32, u32)) -> Vec<PathBuf> {
+    let newest = newest_release();
+    let mut folders = releases_since(version);
+    folders.retain(|folder| *folder != newest);
+    assert!(!folders.is_empty(), "no older release since {version:?} is recorded");
+    folders
 }
 
 pub fn read(path: &Path) -> String {

@@ -15,7 +15,7 @@ use watertable::client::{Client, ClusterStatus, Options, Table};
 use watertable::model::TableName;
 
 use super::address::{Reservation, reserve};
-use super::program::{self, PROGRAM, patient, run, watertable};
+use super::program::{self, patient, run, watertable};
 
 /// How long a test waits for a condition. It only ends tests that hang, and says nothing about speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -125,7 +125,7 @@ impl Cluster {
             data: self.root.path().join(name),
             log: self.root.path().join(format!("{name}.log")),
             join,
-            program: PROGRAM.into(),
+            program: program::path(),
             flags: Vec::new(),
             env: Vec::new(),
             trusts: None,

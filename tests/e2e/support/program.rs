@@ -7,6 +7,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Seek, Write};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -14,8 +15,15 @@ use tokio::time::Instant;
 
 use super::cluster::PATIENCE;
 
-/// The program that Cargo built for these tests.
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_watertable");
+/// The program under test: the one that Cargo built for these tests, unless `WATERTABLE_E2E_PROGRAM` has the absolute path of
+/// another build. The long tier uses that variable to test an optimized program.
+#[expect(clippy::disallowed_methods, reason = "a setting of the tests, not of the product")]
+pub fn path() -> PathBuf {
+    match std::env::var_os("WATERTABLE_E2E_PROGRAM") {
+        Some(path) => PathBuf::from(path),
+        None => PathBuf::from(env!("CARGO_BIN_EXE_watertable")),
+    }
+}
 
 /// A `--timeout` that outlasts elections, and ends before [`PATIENCE`].
 pub const CALL_TIMEOUT: &str = "40s";
@@ -32,7 +40,7 @@ pub struct Output {
 
 /// A command that runs the program under test.
 pub fn watertable() -> Command {
-    command(PROGRAM)
+    command(path())
 }
 
 /// The same for a client, whose calls then outlast elections. A `--timeout` after the subcommand overrides this one.
