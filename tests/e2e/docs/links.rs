@@ -55,11 +55,13 @@ fn relative_links_and_anchors_resolve() {
 }
 
 #[test]
-fn the_readme_lists_every_page() {
-    let readme = Page::read("README.md");
-    let links = readme.rows("Page").into_iter().flat_map(|row| links_in(row[0]));
-    let listed: BTreeSet<PathBuf> = links.map(|link| root().join(link)).collect();
-    let pages = BTreeSet::from_iter(markdown_below(root().join("docs")));
+fn the_table_of_contents_lists_every_page() {
+    let docs = root().join("docs");
+    let contents = Page::read("docs/README.md");
+    let links = contents.rows("Page").into_iter().flat_map(|row| links_in(row[0]));
+    let listed: BTreeSet<PathBuf> = links.map(|link| docs.join(link)).collect();
+    let mut pages = BTreeSet::from_iter(markdown_below(docs));
+    pages.remove(&contents.path);
     let differing: Vec<_> = pages.symmetric_difference(&listed).collect();
-    assert!(differing.is_empty(), "only in docs/ or only in the README's table: {differing:?}");
+    assert!(differing.is_empty(), "only in docs/ or only in the table of docs/README.md: {differing:?}");
 }
