@@ -128,12 +128,14 @@ def test_one_address_for_nodes_that_die_freeze_and_stop(tmp_path, request):
     until("the last node knowing that it is alone", lambda: first.get("/ready")[0] == 503 and metrics(first)[names[2]] == 4)
 
 
-def test_the_demo_stays(tmp_path, request):
+def test_the_demo_keeps_writing_and_delivering(tmp_path, request):
     demo = subprocess.Popen([PROGRAM, "demo", "--keep", "--duration", "1s"], stdout=subprocess.PIPE, text=True, env={"TMPDIR": tmp_path})
     request.addfinalizer(demo.kill)
     url = next(found[1] for line in demo.stdout if (found := re.search(r"(http://\S+)/console/", line)))
     db = boto3.client("dynamodb", endpoint_url=url)
-    before = db.scan(TableName="weather", ConsistentRead=True)["Items"]
-    until("the weather changing", lambda: db.scan(TableName="weather", ConsistentRead=True)["Items"] != before)
+    before = db.scan(TableName="users", ConsistentRead=True)["Items"]
+    until("the users changing", lambda: db.scan(TableName="users", ConsistentRead=True)["Items"] != before)
+    [trigger] = boto3.client("lambda", endpoint_url=url).list_event_source_mappings()["EventSourceMappings"]
+    assert (trigger["State"], trigger["LastProcessingResult"]) == ("Enabled", "OK")
     demo.terminate()
     assert (demo.wait(60), os.listdir()) == (0, [])
