@@ -3,7 +3,8 @@
 # Builds the programs that the steps run: each profile once, and only if a chosen step needs it.
 #
 #   dev          the build of `cargo run` and `cargo test`
-#   simulation   optimized, with all assertions: the simulator, and the nodes of the suites
+#   checked      optimized, with every check of `dev`: the nodes and the simulator of the suites
+#   simulation   the same without overflow checks and without openraft's validation, which is faster for many seeds
 #   release      the build of `cargo install`, for steps that need the speed or the memory of a real node
 
 # What the product is compiled from.
@@ -27,10 +28,14 @@ build_programs() {
         cargo test --locked --no-run
         cp target/debug/watertable target/debug/examples/{agent,orders} "$folder"
         ;;
-    simulation)
+    checked)
         # This selection has the features of tests/features, so the tests of single packages share the build.
-        cargo build --locked --profile simulation --workspace --exclude benchmarks --bins
-        cp target/simulation/{watertable,simulation} "$folder"
+        cargo build --locked --profile checked --workspace --exclude benchmarks --bins
+        cp target/checked/{watertable,simulation} "$folder"
+        ;;
+    simulation)
+        cargo build --locked --profile simulation --workspace --exclude benchmarks --bin simulation
+        cp target/simulation/simulation "$folder"
         ;;
     release)
         cargo build --locked --release --package watertable --bin watertable

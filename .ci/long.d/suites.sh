@@ -31,15 +31,15 @@ list_suites() {
     add_suite lint/documentation computes ''
     add_suite scripts computes ''
     for name in demo "${!seed_counts[@]}" corpus determinism unit-tests; do
-        add_suite "simulator/$name" computes simulation
+        add_suite "simulator/$name" computes checked
     done
     add_suite rust/one-build busy dev
-    add_suite rust/everyday busy 'dev simulation'
-    add_suite rust/slow busy 'dev simulation'
-    add_suite manual/pages busy 'dev simulation'
-    add_suite deploy/deb busy simulation
-    add_suite deploy/chart busy simulation
-    add_suite kills waits simulation
+    add_suite rust/everyday busy 'dev checked'
+    add_suite rust/slow busy 'dev checked'
+    add_suite manual/pages busy 'dev checked'
+    add_suite deploy/deb busy checked
+    add_suite deploy/chart busy checked
+    add_suite kills waits checked
 
     listing=$(tests/run --list)
     while IFS=$'\t' read -r name tags paths; do
@@ -47,8 +47,8 @@ list_suites() {
         [[ ,$tags, != *,extra,* ]] || continue
         kind=busy
         [[ ,$tags, != *,waits,* ]] || kind=waits
-        profiles=simulation
-        [[ ,$tags, != *,examples,* ]] || profiles='dev simulation'
+        profiles=checked
+        [[ ,$tags, != *,examples,* ]] || profiles='dev checked'
         add_suite "$name" "$kind" "$profiles"
     done <<<"$listing"
 }
@@ -77,8 +77,11 @@ check_documentation() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-de
 # The process tests start the optimized program, which is several times faster under load.
 cargo_test() { WATERTABLE_E2E_PROGRAM=$optimized/watertable expecting_tests cargo test --locked --no-fail-fast "$@"; }
 
+# The linters and their test install the same tools, so they must not run at the same time.
+with_linters() { flock "$results/linters.lock" "$@"; }
+
 test_scripts() {
-    noting_skips .ci/linters/test
+    noting_skips with_linters .ci/linters/test
     .ci/test-parts
 }
 
@@ -92,7 +95,7 @@ run_simulator_suite() {
     determinism) part "$name" "$simulator" meta --seeds 0..2 --timeout 1800 ;;
     unit-tests)
         depends_on "${product_sources[@]}" simulation
-        part "$name" cargo test --locked --profile simulation --package simulation
+        part "$name" cargo test --locked --profile checked --package simulation
         ;;
     *) part "$name" "$simulator" run --scenario "$short_name" --seeds "0..${seed_counts[$short_name]}" --timeout 1800 ;;
     esac
@@ -108,6 +111,10 @@ run_client_suite() {
         read -ra paths <<<"${suite_inputs[$suite]}"
         files+=("${paths[@]}")
     done
+    # These suites read variables that decide what they test.
+    if [[ $name == undo/* || $name == console/* ]]; then
+        files+=("$results/variables")
+    fi
     if [[ ${suite_profiles[$name]} == *dev* ]]; then
         options+=(--examples "$unoptimized")
         files+=("$unoptimized"/{agent,orders})
@@ -133,7 +140,7 @@ run_suite() {
         ;;
     lint/others)
         depends_on . "$results/peers"
-        part "$name" noting_skips .ci/lint
+        part "$name" noting_skips with_linters .ci/lint
         ;;
     lint/licences)
         depends_on "${manifests[@]}" deny.toml .ci/tools.sh
@@ -198,12 +205,13 @@ install_for_suites() {
 # run_suites PREFIX
 run_suites() {
     local name profile lane
-    local optimized=$results/programs/simulation unoptimized=$results/programs/dev
+    local optimized=$results/programs/checked unoptimized=$results/programs/dev
     local manifests=(Cargo.toml Cargo.lock src/*/Cargo.toml tests/*/Cargo.toml simulation/Cargo.toml)
     select_suites "$1"
 
     step 'installing tools' noting_skips install_for_suites
     list_peers >"$results/peers"
+    printf '%s\n' "${UNDO_SEEDS:-}" "${ALL_LOOKS:-}" "${CHROMIUM:-}" >"$results/variables"
     step 'lock file' cargo fetch --locked
     for name in "${selected_suites[@]}"; do
         for profile in ${suite_profiles[$name]}; do
