@@ -233,6 +233,7 @@ impl<'a> Demo<'a> {
     async fn verify(&self, reader: &mut StreamReader) -> Result<Verdict, Error> {
         let items = scan(&self.client, &self.table.name, &self.table.key).await?;
         let deadline = Instant::now() + STEP_TIMEOUT;
+        let mut last_error = None;
         loop {
             let verdict = Verdict {
                 writes: self.writers.counts(),
@@ -240,12 +241,20 @@ impl<'a> Demo<'a> {
                 function: verdict::check_deliveries(reader.changes(), &self.function.event_ids()),
                 table: reader.compare_with(&items),
             };
-            if verdict.is_complete() || Instant::now() > deadline {
+            if verdict.is_complete() {
                 return Ok(verdict);
             }
+            if Instant::now() > deadline {
+                // If the stream could not be read, the counts say nothing about the cluster. The error is the cause.
+                return last_error.map_or(Ok(verdict), Err);
+            }
             // Read on. An error is not final here: the next read retries, and the deadline limits the retries.
-            if timeout(VERDICT_INTERVAL, reader.follow()).await.is_ok() {
+            let records_before = reader.counts().records;
+            if let Ok(error) = timeout(VERDICT_INTERVAL, reader.follow()).await {
+                last_error = Some(error);
                 sleep(VERDICT_INTERVAL).await;
+            } else if reader.counts().records > records_before {
+                last_error = None;
             }
         }
     }
