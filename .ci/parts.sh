@@ -101,8 +101,8 @@ part() {
     step "$@" {lock}>&-
     cat "$skips" >>"$results/skipped"
 
-    # What a signal has ended has found nothing, and runs again next time.
-    ((step_status != 128 + 9 && step_status != 128 + 15)) || return 0
+    # A part that was skipped, or that a signal has ended, has found nothing. It runs again next time.
+    ((step_status != skipped_status && step_status != 128 + 9 && step_status != 128 + 15)) || return 0
     if [[ $(fingerprint "${inputs[@]}") != "$inputs_id" ]]; then
         echo "The inputs of '$name' have changed during the run, so it ends here. To go on working meanwhile, run it in a clone." >&2
         exit 2

@@ -6,6 +6,9 @@
 
 declare -A background_jobs=()
 
+# The exit code of a command that has tested nothing, because the machine lacks a program that it needs.
+skipped_status=77
+
 # start_tier NAME: results and logs go to target/NAME, and the summary is printed however the script ends.
 start_tier() {
     tier=$1
@@ -42,14 +45,15 @@ step() {
 
     local verdict=passed
     ((step_status == 0)) || verdict=FAILED
+    ((step_status != skipped_status)) || verdict=skipped
     local seconds=$((SECONDS - start))
     local cpu_seconds=$(($(tail -n 1 "$cpu_time_file")))
     printf '== %s: %s in %d s\n' "$name" "$verdict" "$seconds"
     if [[ -n ${background_log:-} ]]; then
         printf '== %s: %s in %d s (output in %s)\n' "$name" "$verdict" "$seconds" "$background_log" >&"$terminal"
-        step_passed || tail -n 40 "$background_log" >&"$terminal"
+        [[ $verdict != FAILED ]] || tail -n 40 "$background_log" >&"$terminal"
     fi
-    printf -v step_summary '%-6s %5d s %5d s of CPU  %s' "$verdict" "$seconds" "$cpu_seconds" "$name"
+    printf -v step_summary '%-7s %5d s %5d s of CPU  %s' "$verdict" "$seconds" "$cpu_seconds" "$name"
     echo "$step_summary" >>"$results/steps"
 }
 

@@ -71,10 +71,13 @@ install_node_packages() {
     fi
 }
 
+# Debian's Python can make virtual environments only with a further package.
+install_python() { python3 -c 'import ensurepip, venv' 2>/dev/null || install_from_debian python3 python3-venv; }
+
 # Python, Node.js and Go: for the linters, and for the clients in these languages.
 install_languages() {
     local missing=()
-    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)
+    install_python
     has npm || missing+=(nodejs npm)
     has go && has protoc-gen-go && has protoc-gen-go-grpc ||
         missing+=(golang-go golang-github-golang-protobuf-1-5-dev golang-google-grpc-dev protoc-gen-go protoc-gen-go-grpc)

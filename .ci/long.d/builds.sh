@@ -58,7 +58,11 @@ run_packages() {
     if has dpkg-deb; then built+=(deb); else skip 'packages: deb' 'dpkg-deb is missing'; fi
     if has helm; then built+=(chart); else skip 'packages: chart' 'helm is missing'; fi
     depends_on "${product_sources[@]}" deploy .ci/tools.sh
-    part "packages: ${built[*]}" build_and_check_packages "${built[@]}"
+    # The name holds all that decides what is built and checked.
+    local name="packages: ${built[*]}"
+    [[ ! -x $LLVM_PROFDATA ]] || name+=', with a profile'
+    ((EUID != 0)) || name+=', as root'
+    part "$name" build_and_check_packages "${built[@]}"
     [[ -x $LLVM_PROFDATA ]] ||
         skip 'packages: profile-guided optimization' 'llvm-profdata is missing (rustup component add llvm-tools)'
 }

@@ -69,6 +69,6 @@ run_soak() {
     has_postgres || install_from_debian postgresql
     build release
     step_passed || return 0
-    depends_on "$programs/watertable" tests/soak tests/harness
+    depends_on "$programs/watertable" tests/soak tests/harness tests/sinks/requirements.txt
     part soak tests/soak/run "$programs/watertable"
 }

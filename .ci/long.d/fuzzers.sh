@@ -56,7 +56,7 @@ run_fuzz_parsers() {
         skip fuzz-parsers 'cargo-fuzz could not be set up'
         return
     fi
-    depends_on "${product_sources[@]}" tests/fuzz/parsers
+    depends_on "${product_sources[@]}" tests/fuzz/parsers tests/e2e/corpus
     choose_seed
     for corpus in tests/fuzz/parsers/corpus/*; do
         part "fuzz-parsers: ${corpus##*/}, seed $first_seed, $FUZZ_SECONDS s" fuzz_parser "${corpus##*/}"
