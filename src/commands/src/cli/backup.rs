@@ -80,6 +80,9 @@ pub(super) enum Command {
         /// How far back the table can be restored, up to 35d. Shortening the period permanently deletes the older history.
         #[arg(long, value_parser = parse_duration, default_value = "35d", value_name = "DURATION")]
         period: Duration,
+        /// Do not ask before a shorter period deletes history. The command asks only if standard input is a terminal.
+        #[arg(long)]
+        yes: bool,
     },
     /// Turn a table's point-in-time recovery off, and delete the history that it has recorded.
     ///
@@ -129,6 +132,29 @@ fn ask(yes: bool, question: &str) -> Result<(), Error> {
     Err(Error::Negative("nothing was changed; use --yes to skip the question".to_owned()))
 }
 
+/// The longest recovery period. Setting it deletes no history.
+const PERIOD_MAX: Duration = Duration::from_secs(35 * 24 * 60 * 60);
+
+/// The prompt of `backup enable`, if the new period would delete history from one of a table's windows.
+fn shortening_question(windows: &[RecoveryWindow], period: Duration, now_ms: u64) -> Option<String> {
+    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+    let kept_from_ms = now_ms.saturating_sub(period_ms);
+    let shortened =
+        windows.iter().filter(|window| window.own && !window.deleted && period_ms < window.period_ms);
+    let oldest = shortened.min_by_key(|window| window.earliest_ms)?;
+    if oldest.earliest_ms >= kept_from_ms {
+        return None;
+    }
+    Some(format!(
+        "This shortens the recovery period of table {}, and deletes its history from {} to {}.\n\
+         The table, its backups and its later history are kept.\n\
+         This cannot be undone: a longer period does not bring the deleted history back.",
+        oldest.table_name,
+        format_rfc3339(oldest.earliest_ms),
+        format_rfc3339(kept_from_ms),
+    ))
+}
+
 /// The prompt of `backup delete`.
 fn deletion_question(backup: &Backup) -> String {
     let Backup { backup_name, table_name, .. } = backup;
@@ -170,10 +196,19 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                 &format!("backup {backup_name} is deleted"),
             )
         }
-        Command::Enable { table, period } => {
+        Command::Enable { table, period, yes } => {
+            // Only a person is asked, so a script needs no right to list the windows.
+            if !yes && io::stdin().is_terminal() && period < PERIOD_MAX {
+                let windows = client.recovery_windows(Some(&table)).await?;
+                if let Some(question) =
+                    shortening_question(&windows, period, watertable_terminal::time::now_ms())
+                {
+                    ask(yes, &question)?;
+                }
+            }
             let window = enable(global, &table, period).await?;
             let line = format!(
-                "table {table} can be restored to any moment from {} on",
+                "table {table} can be restored to any point in time from {} on",
                 format_rfc3339(window.earliest_ms)
             );
             output.print(window_json(&window), &line)
@@ -346,7 +381,10 @@ fn list(output: Output, windows: &WindowList, backups: &BackupList) -> Result<()
                 [(it.deleted, "deleted"), (it.interrupted, "interrupted"), (!it.ready, "being copied")];
             let note = notes.iter().find(|(holds, _)| *holds).map_or("", |(_, note)| note).to_owned();
             let note = it.flaw.as_ref().map_or(note, |flaw| format!("after that, {flaw}"));
-            let (earliest, latest) = (format_rfc3339(it.earliest_ms), format_rfc3339(it.latest_ms));
+            // Until the first copy of the table is in the archive, the window has no times yet.
+            let time = |time_ms| if it.ready { format_rfc3339(time_ms) } else { "-".to_owned() };
+            let earliest = time(it.earliest_ms);
+            let latest = time(it.latest_ms);
             [
                 it.table_name.clone(),
                 earliest,
@@ -387,4 +425,23 @@ fn window_json(it: &RecoveryWindow) -> Value {
         "ready": it.ready, "deleted": it.deleted, "interrupted": it.interrupted, "items": it.items, "folder": it.folder,
         "own": it.own, "windowId": it.window_id, "flaw": it.flaw,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_period_needs_confirmation_only_if_it_deletes_history() {
+        let window =
+            RecoveryWindow { earliest_ms: 40_000, period_ms: 90_000, own: true, ..RecoveryWindow::default() };
+        let question = |window: &RecoveryWindow, seconds| {
+            shortening_question(std::slice::from_ref(window), Duration::from_secs(seconds), 100_000)
+        };
+        let asked = question(&window, 10).expect("50 seconds of history would be deleted");
+        assert!(asked.contains("00:00:40") && asked.contains("00:01:30"), "{asked}");
+        assert_eq!(question(&window, 60), None);
+        assert_eq!(question(&window, 120), None);
+        assert_eq!(question(&RecoveryWindow { own: false, ..window }, 10), None);
+    }
 }
