@@ -74,7 +74,7 @@ async fn the_status_and_a_node_that_is_told_to_join_say_that_they_are_two() {
     for flag in ["--replicas", "--wait"] {
         let ask = || run_in(both.root(), &["cluster", "status", flag, "--endpoint", &endpoints]);
         let answered =
-            async || Some(ask()).filter(|(_, said)| !said.contains("may belong to another cluster"));
+            async || Some(ask()).filter(|(_, said)| !said.contains("Could not check which cluster"));
         let (status, said) = until("both endpoints to answer in time", answered).await;
         assert_eq!(status.code(), Some(1), "{said}");
         assert!(said.contains("belong to different clusters") && !said.contains("All is well"), "{said}");

@@ -183,7 +183,7 @@ async fn remove(global: &Global, client: &Client, node: u64, timeout: Duration) 
             Some(None) => break,
             Some(Some(replicas)) if left != Some(replicas) => {
                 match replicas {
-                    0 => eprintln!("node {node} is leaving: others copy the last of what it has"),
+                    0 => eprintln!("node {node} is leaving: the other nodes are copying its remaining data"),
                     _ => eprintln!("node {node} is leaving: {replicas} replicas still have to go to others"),
                 }
                 left = Some(replicas);

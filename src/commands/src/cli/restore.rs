@@ -165,7 +165,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
             plan.tables.iter().map(|it| &it.table_name).chain(unplanned).cloned().collect();
         for Backup { table_name, folder, .. } in client.list_backups(None).await? {
             if cluster_of(&folder) == plan.cluster && named.insert(table_name.clone()) {
-                let reason = "it has only backups: restore one with `watertable restore --backup`".to_owned();
+                let reason = "it has only backups. Restore one with `watertable restore --backup`".to_owned();
                 plan.passed_over.push(UnplannedTable { table_name, reason });
             }
         }
@@ -239,7 +239,7 @@ impl Plan {
         let unplanned = left_out
             .iter()
             .chain(passed_over)
-            .map(|it| format!("  not table {}: {}", it.table_name, it.reason));
+            .map(|it| format!("  table {} is skipped: {}", it.table_name, it.reason));
         let source = format!("from cluster {cluster}{}:", if *own { " (this one)" } else { "" });
         std::iter::once(source).chain(planned).chain(unplanned).collect()
     }

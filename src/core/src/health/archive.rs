@@ -96,7 +96,7 @@ fn of_tables(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
         }
     }
     for (why, tables) in gaps {
-        let text = format!("The archive has begun anew on {}, because {why}.", listed(tables));
+        let text = format!("A new recovery window has begun for {}, because {why}.", listed(tables));
         findings.push(finding(Severity::Note, text, "`watertable backup list` shows what can be restored."));
     }
     for job in archive.jobs.values() {

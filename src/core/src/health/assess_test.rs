@@ -114,6 +114,17 @@ fn one_of_two_replicas_writes_nothing() {
 }
 
 #[test]
+fn replacing_a_node_is_advised_only_while_a_majority_is_alive() {
+    let catalog = cluster(3);
+    let advises_removal = |alive: &[u64]| {
+        let health = assess(&catalog, &known(&catalog, alive));
+        health.findings.iter().any(|finding| finding.advice.contains("cluster remove"))
+    };
+    assert!(advises_removal(&[1, 2]));
+    assert!(!advises_removal(&[1]));
+}
+
+#[test]
 fn what_may_fail_yet_is_counted() {
     let catalog = cluster(3);
     let health = assess(&catalog, &known(&catalog, &[1, 3]));

@@ -204,6 +204,11 @@ impl Describer<'_> {
                     format!(
                         "It holds no replicas. Start it again, or run `watertable cluster remove {node}`."
                     )
+                } else if self.view.alive.len() <= self.catalog.nodes.len() / 2 {
+                    // Without a majority, no node can join or be removed.
+                    "Start it again on its data directory. If that directory is lost, see \"When a majority is lost\" in \
+                     docs/recovery.md."
+                        .to_owned()
                 } else {
                     format!(
                         "Start it again on its data directory. If that is lost: start a new node with --join, then \
@@ -216,7 +221,7 @@ impl Describer<'_> {
             }
             match self.view.reports.get(&node) {
                 None => {
-                    let text = format!("{name} is alive, but has not said how it is.");
+                    let text = format!("{name} is alive, but has not reported its status yet.");
                     findings.push(finding(Severity::Note, text, "Ask again in a moment."));
                 }
                 Some(condition) if condition.is_full => {
@@ -417,7 +422,8 @@ impl Describer<'_> {
     fn restart_advice(&self, missing: &BTreeSet<NodeId>) -> String {
         let names: Vec<String> = missing.iter().map(|node| self.name(*node)).collect();
         format!(
-            "Start {} again, on the data directory it had. If that is lost for good, see \"When a node dies\" in docs/recovery.md.",
+            "Start {} again, with the same data directory as before. If a data directory is lost for good, the table at \
+             the top of docs/recovery.md leads to the right procedure.",
             listed(names)
         )
     }

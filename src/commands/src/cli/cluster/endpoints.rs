@@ -37,7 +37,7 @@ impl Endpoints {
                 Ok(Err(error)) => (Severity::Warning, error.to_string()),
                 Err(_) => (Severity::Note, "it does not answer".to_owned()),
             };
-            let text = format!("The endpoint {address} may belong to another cluster: {why}");
+            let text = format!("Could not check which cluster the endpoint {address} belongs to: {why}");
             endpoints.unchecked.push((
                 address,
                 Finding {

@@ -361,10 +361,14 @@ impl Catalog {
             return Verdict::LeaveOut(ArchiveFault::RecoveryUnavailable, INCOMPLETE.to_owned());
         };
         let [asked, earliest, latest] = [time_ms, *newest.start(), *newest.end()].map(time);
-        let why = format!(
+        let mut why = format!(
             "RestoreDateTime '{asked}' must be within EarliestRestorableDateTime '{earliest}' and \
              LatestRestorableDateTime '{latest}'"
         );
+        // AWS's message knows only one window. Alone, it would suggest that the others are gone.
+        if histories.iter().filter(|candidate| candidate.window.is_some()).count() > 1 {
+            why.push_str(", or within an earlier recovery window that `watertable backup list` shows");
+        }
         let created = histories.iter().rfind(|it| it.history.definition.created_ms <= time_ms);
         if created.is_some_and(|it| !(it.is_deleted() && it.end_ms().is_some_and(|ms| ms < time_ms))) {
             Verdict::LeaveOut(ArchiveFault::InvalidRestoreTime, why)

@@ -120,6 +120,14 @@ fn a_lost_cluster_comes_back_at_the_latest_moment_that_its_tables_share() {
 }
 
 #[test]
+fn a_time_in_a_gap_is_refused_with_a_hint_at_the_earlier_window() {
+    let scene = Scene::new("live-1").with("live-1", "orders", 10..=50, Some(End::Interrupted));
+    assert!(!scene.restore("orders --time=70").contains("earlier recovery window"));
+    let scene = scene.with("live-1", "orders", 100..=200, None);
+    scene.assert_refuses("orders --time=70", &["must be within", "earlier recovery window"]);
+}
+
+#[test]
 fn a_rehearsal_is_never_taken_for_the_real_cluster() {
     let scene =
         Scene::new("").with("live-1", "orders", 10..=500, None).with("drill-1", "orders", 100..=600, None);
