@@ -43,7 +43,7 @@ async fn streams_are_given_up_before_their_retention() {
     assert_eq!(discard("deleted", &["--yes"]).0, 1, "none of its streams is off");
     client.delete_table(&deleted.name).await.expect("it is deleted");
     let (code, said) = discard("deleted", &[]);
-    assert!(code == 1 && said.contains("lost") && said.contains("--yes"), "{said}");
+    assert!(code == 1 && said.contains("never get the records") && said.contains("--yes"), "{said}");
     assert_eq!(client.list_streams(Some(&deleted.name)).await.expect("a list").len(), 1);
     let (code, said) = discard("deleted", &["--yes"]);
     assert!(code == 0 && said.contains(&arn), "{said}");
