@@ -1,5 +1,5 @@
 //! The commands on the pages run as they are written, with three changes: their addresses are replaced, clients get a
-//! timeout that outlasts elections, and a benchmark runs for only a second.
+//! timeout that outlasts elections, and a benchmark runs for only a second, with few keys.
 //!
 //! Every command in a `sh` block must succeed, except for those of [`OTHER_TOOLS`]. A `text` block is the output of the
 //! command before it. A `log` block is an excerpt of that output, in which numbers may differ from run to run.
@@ -151,8 +151,11 @@ fn shorten_benchmark(line: String) -> String {
         return line;
     }
     let mut words: Vec<&str> = line.split(' ').collect();
-    if let Some(flag) = words.iter().position(|word| *word == "--duration") {
-        words[flag + 1] = "1s";
+    // An unoptimized program takes minutes to prepare millions of keys.
+    for (flag, small_value) in [("--duration", "1s"), ("--keys", "1000")] {
+        if let Some(position) = words.iter().position(|word| *word == flag) {
+            words[position + 1] = small_value;
+        }
     }
     words.join(" ")
 }
