@@ -41,7 +41,8 @@ impl Session {
         let Source { keys, consistent } = self.source(text, &parameters).await?;
         let text = text.to_owned();
         let mut statement = Statement { text, parameters, consistent, ..Statement::default() };
-        let (limit, mut printed) = (self.limit.unwrap_or(usize::MAX), 0);
+        let limit = self.limit.unwrap_or(usize::MAX);
+        let mut printed = 0;
         loop {
             let mut page = self.client.execute(&statement).await?;
             let is_cut = page.items.len() > limit - printed;

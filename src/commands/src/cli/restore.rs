@@ -239,7 +239,7 @@ impl Plan {
         let unplanned = left_out
             .iter()
             .chain(passed_over)
-            .map(|it| format!("  table {} is skipped: {}", it.table_name, it.reason));
+            .map(|skipped| format!("  table {} is skipped: {}", skipped.table_name, skipped.reason));
         let source = format!("from cluster {cluster}{}:", if *own { " (this one)" } else { "" });
         std::iter::once(source).chain(planned).chain(unplanned).collect()
     }

@@ -263,9 +263,10 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
     let mut complaints = Vec::new();
     for table in ends.tables()? {
         let bar = progress(global.output, 0, "comparing: {human_pos} items read");
-        let compared =
-            sink::verify(&client, &address, &table, &|it| bar.set_position(it.table_items + it.mirror_items))
-                .await;
+        let compared = sink::verify(&client, &address, &table, &|compared| {
+            bar.set_position(compared.table_items + compared.mirror_items)
+        })
+        .await;
         bar.finish_and_clear();
         let Comparison { table_items, mirror_items, differences, is_cut_short, is_behind } =
             compared.map_err(error_of)?;

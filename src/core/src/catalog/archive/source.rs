@@ -179,7 +179,8 @@ impl Catalog {
         let sources = self.choose_cluster(query, &all).and_then(|cluster| {
             let of_cluster: Vec<&Candidate> = all.iter().filter(|it| it.cluster() == cluster).collect();
             let mut sources = self.choose_tables(query, cluster, &of_cluster)?;
-            let mut named: BTreeSet<&TableName> = of_cluster.iter().map(|it| it.name()).collect_tree();
+            let mut named: BTreeSet<&TableName> =
+                of_cluster.iter().map(|candidate| candidate.name()).collect_tree();
             for other in all.iter().rev().filter(|it| !it.is_deleted() && named.insert(it.name())) {
                 let why = format!("only another cluster has it{}", offers([other]));
                 sources.passed_over.push((other.name().clone(), why));
@@ -508,7 +509,7 @@ fn two_pasts(histories: &[&Candidate], newest: &Candidate) -> Option<Verdict> {
 
 fn describe_cluster(cluster: &str, candidates: &[&Candidate], is_own: bool) -> String {
     let of_it = || candidates.iter().filter(|it| it.cluster() == cluster);
-    let count = of_it().map(|it| it.name()).collect_tree::<BTreeSet<_>>().len();
+    let count = of_it().map(|candidate| candidate.name()).collect_tree::<BTreeSet<_>>().len();
     let created = of_it().map(|it| it.history.definition.created_ms).min().map(time).unwrap_or_default();
     let end = of_it().filter_map(|it| it.end_ms()).max().map_or("no moment".to_owned(), time);
     let own = if is_own { " (this one)" } else { "" };

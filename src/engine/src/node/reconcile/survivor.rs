@@ -105,7 +105,8 @@ impl Node {
             && self.catalog().format >= format::RECOVERED_SPLITS
         {
             // If only the children were given up, a lost node that returns would take the items from the parent, too.
-            let groups = partitions.map(|it| (it.group, it.placement.epoch)).collect_tree();
+            let groups =
+                partitions.map(|partition| (partition.group, partition.placement.epoch)).collect_tree();
             let recover = MoveCommand::RecoverLineage { groups, survivor, now_ms: self.now_ms() };
             return self.command(Command::Moves(recover)).await.map(drop);
         }

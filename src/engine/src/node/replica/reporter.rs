@@ -38,7 +38,7 @@ pub(crate) fn leader_report(
     let changes_end = changes_end.map(|Offset { index, ordinal }| Cursor { index, ordinal });
     LeaderReport {
         lineage: Lineage {
-            rollovers: rolled.map(|it| (it.stream_ms, it.rollovers.clone())).collect_tree(),
+            rollovers: rolled.map(|stream| (stream.stream_ms, stream.rollovers.clone())).collect_tree(),
             seal,
             changes_end,
         },
