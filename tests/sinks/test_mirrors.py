@@ -126,7 +126,7 @@ def test_in_opensearch_a_repeated_change_does_not_replace_a_newer_one(node, open
     table.sink(opensearch)
     opensearch.set(table, "a", {"id": "a", "n": 3})
     opensearch.call("PUT", progress, earlier)
-    assert "1 changes" in table.sink(opensearch)
+    assert "copied, 1 change" in table.sink(opensearch)
     assert opensearch.items(table) == [{"id": "a", "n": 3}]
 
 

@@ -21,7 +21,7 @@ use super::{
     Error, Global,
     escape::Escaping,
     json::Form,
-    output::{Output, progress},
+    output::{Output, counted, progress},
 };
 
 /// The arguments.
@@ -99,7 +99,11 @@ async fn export(global: &Global, Arguments { file, table, plain }: Arguments) ->
     let rate = items as f64 / seconds;
     global.output.print(
         json!({ "tableName": table.as_str(), "items": items, "seconds": seconds, "itemsPerSecond": rate }),
-        &format!("{items} items into {} in {seconds:.2} s ({rate:.0} items/s)", file.display()),
+        &format!(
+            "{} into {} in {seconds:.2} s ({rate:.0} items/s)",
+            counted(items as u64, "item"),
+            file.display()
+        ),
     )
 }
 

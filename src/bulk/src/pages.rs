@@ -12,7 +12,7 @@ use super::{
     Error,
     flags::{CapacityFlag, FormFlag, capacity_json, tell_capacity},
     json::Form,
-    output::{Output, lines, print_columns, print_line},
+    output::{Output, counted, lines, print_columns, print_line},
     placeholders::{Expressions, Placeholders},
     search::shell_word,
 };
@@ -274,7 +274,7 @@ impl Printer {
             return if sum.is_empty() { Ok(()) } else { Ok(print_line(&json!(sum).to_string())?) };
         }
         if self.counts_only {
-            print_line(&format!("{} items, {} read", self.count, self.scanned))?;
+            print_line(&format!("{}, {} read", counted(self.count, "item"), self.scanned))?;
         }
         if let Some(capacity) = &self.capacity {
             tell_capacity(capacity);

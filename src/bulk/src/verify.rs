@@ -20,7 +20,7 @@ use super::{
     Error, Global,
     json::Form,
     key,
-    output::{Output, print_json, print_line, progress},
+    output::{Output, counted, print_json, print_line, progress},
     stream,
     tail::CatchUp,
 };
@@ -173,15 +173,15 @@ fn report(
         }))?;
     } else {
         print_line(&format!(
-            "{}: {} records fold to {} items, the table has {items}",
+            "{}: the stream has {}, which give {}; the table has {items}",
             if agrees { "agrees" } else { "differs" },
-            fold.records,
-            fold.items()
+            counted(fold.records, "record"),
+            counted(fold.items() as u64, "item"),
         ))?;
         print_line(&format!(
-            "{} items differ; {} records out of order, {} doubled, {} not fitting the one before",
-            differences.len(),
-            fold.disorders,
+            "{} different; {} out of order, {} doubled, {} not fitting the one before",
+            counted(differences.len() as u64, "item"),
+            counted(fold.disorders, "record"),
             fold.doubles,
             fold.breaks
         ))?;

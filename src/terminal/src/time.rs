@@ -55,8 +55,13 @@ pub fn format_rfc3339(at_ms: u64) -> String {
     format!("{}Z", label_of(at_ms))
 }
 
-/// Formats milliseconds for people, in the largest unit that needs no fraction.
+/// Formats milliseconds for people, in the largest unit that needs no fraction. One day is "24h", as a stream's usual
+/// retention is known.
 pub fn format_ms(ms: u64) -> String {
+    let day_ms = MS_PER_DAY.unsigned_abs();
+    if ms > day_ms && ms.is_multiple_of(day_ms) {
+        return format!("{}d", ms / day_ms);
+    }
     for (unit_ms, unit) in [(3_600_000, "h"), (60_000, "m"), (1000, "s")] {
         if ms > 0 && ms.is_multiple_of(unit_ms) {
             return format!("{}{unit}", ms / unit_ms);
@@ -95,6 +100,8 @@ mod tests {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
         assert_eq!(format_ms(86_400_000), "24h");
+        assert_eq!(format_ms(7 * 86_400_000), "7d");
+        assert_eq!(format_ms(36 * 3_600_000), "36h");
         assert_eq!(format_ms(1500), "1500ms");
         assert_eq!(format_ms(0), "0ms");
     }

@@ -235,9 +235,9 @@ fn counts(status: &Status) -> String {
     let refused =
         refused.map(|count| format!("; {count} of these were refused, and are in the failure table"));
     format!(
-        "{} items copied, {} changes{}",
-        sum(|it| it.copied),
-        sum(|it| it.changes),
+        "{} copied, {}{}",
+        counted(sum(|table| table.copied), "item"),
+        counted(sum(|table| table.changes), "change"),
         refused.unwrap_or_default()
     )
 }

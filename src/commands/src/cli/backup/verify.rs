@@ -6,7 +6,7 @@ use watertable_archive::{Finding, Subject, verify, wrapped};
 use super::place::{self, ArchiveOfNode};
 use crate::cli::{
     Error, Output,
-    output::{print_json, print_line, print_table, progress},
+    output::{counted, print_json, print_line, print_table, progress},
     time::format_rfc3339,
 };
 
@@ -60,7 +60,7 @@ fn row(Finding { folder, subject, items }: &Finding) -> [String; 4] {
         folder.clone(),
         table,
         what,
-        items.as_ref().map_or_else(|error| format!("FAILED: {error}"), |items| format!("{items} items")),
+        items.as_ref().map_or_else(|error| format!("FAILED: {error}"), |items| counted(*items, "item")),
     ]
 }
 
