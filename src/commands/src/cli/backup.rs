@@ -80,7 +80,7 @@ pub(super) enum Command {
         /// How far back the table can be restored, up to 35d. Shortening the period permanently deletes the older history.
         #[arg(long, value_parser = parse_duration, default_value = "35d", value_name = "DURATION")]
         period: Duration,
-        /// Do not ask before a shorter period deletes history. The command asks only if standard input is a terminal.
+        /// Do not ask before a shorter period deletes history. The command asks only if its input and output are a terminal.
         #[arg(long)]
         yes: bool,
     },
@@ -197,8 +197,11 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             )
         }
         Command::Enable { table, period, yes } => {
-            // Only a person is asked, so a script needs no right to list the windows.
-            if !yes && io::stdin().is_terminal() && period < PERIOD_MAX {
+            // Only a person who sees the question is asked. Programs written for 0.4 pass no --yes, and may have
+            // inherited a terminal as their input. They also need no right to list the windows.
+            let is_watched =
+                io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+            if !yes && is_watched && output == Output::Table && period < PERIOD_MAX {
                 let windows = client.recovery_windows(Some(&table)).await?;
                 if let Some(question) =
                     shortening_question(&windows, period, watertable_terminal::time::now_ms())
