@@ -7,7 +7,7 @@ run_extra_suite() {
     local paths
     build dev
     step_passed || return 0
-    read -ra paths < <(tests/run --list | awk -F '\t' -v name="$1" '$1 == name { print $3 }')
+    read -ra paths < <(tests/run --list --output tsv | awk -F '\t' -v name="$1" '$1 == name { print $3 }')
     depends_on "$programs/watertable" .ci/tools.sh "${paths[@]}"
     part "$1" noting_skips tests/run --program "$programs/watertable" "$1"
 }

@@ -41,7 +41,7 @@ list_suites() {
     add_suite deploy/chart busy checked
     add_suite kills waits checked
 
-    listing=$(tests/run --list)
+    listing=$(tests/run --list --output tsv)
     while IFS=$'\t' read -r name tags paths; do
         suite_inputs[$name]=$paths
         [[ ,$tags, != *,extra,* ]] || continue
