@@ -52,6 +52,26 @@ impl Writer {
         action: Action,
         placed: &mut dyn Iterator<Item = Placed>,
     ) {
+        let dying = match action {
+            Action::Truncate { after } => Some(first_index(after)..=u64::MAX),
+            Action::Floor(floor) => Some(0..=floor.index),
+            Action::Remove => Some(0..=u64::MAX),
+            Action::Append { .. } | Action::Vote(_) | Action::Lane(_) | Action::Nothing => None,
+        };
+        // An eraser that has seen a note must also find its entries dead, so the note follows the change.
+        let holders: Vec<u64> =
+            dying.map_or_else(Vec::new, |dying| cell.lock().index.segments_of(dying).collect());
+        self.apply_action(cell, lane, action, placed);
+        self.note_dead_entries(&holders);
+    }
+
+    fn apply_action(
+        &mut self,
+        cell: &Arc<Cell>,
+        lane: Lane,
+        action: Action,
+        placed: &mut dyn Iterator<Item = Placed>,
+    ) {
         if let Action::Remove = action {
             return self.commit_remove(cell);
         }
@@ -65,6 +85,7 @@ impl Writer {
         let left = |segment: &Arc<super::segment::Segment>| forget_run(live, segment.sequence);
         match action {
             Action::Append { entries, generation } => {
+                self.note_data(lane, cell.id, &entries);
                 let last = entries.last().map(|(position, _)| *position);
                 self.commit_append(cell, lane, last.expect("an append has an entry"), generation, placed);
             }
@@ -154,7 +175,7 @@ impl Writer {
         for sequence in dead {
             let live = self.live.remove(&sequence).expect("a segment just found");
             self.shared.counters.freed.fetch_add(1, Ordering::Relaxed);
-            self.shared.keeper.free(live.segment);
+            self.shared.keeper.free(live.segment, self.shared.leftovers.forget(sequence));
         }
         for lane in Lane::ALL {
             let of_lane = || self.live.values().filter(|live| live.segment.lane == lane);

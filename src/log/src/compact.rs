@@ -1,24 +1,27 @@
-//! Compacting a segment: a copy with only the frames that still count replaces its file.
+//! Compacting a segment: a copy with only the entries that still count replaces its file.
 //!
 //! The copy is an ordinary sealed segment with the same sequence and checkpoint, and a smaller capacity. Frames are copied
 //! as they are: neither their checksums nor their encryption depend on their offsets. Only the scan of a lane's last segment
-//! needs frames where they were written, and that one is never compacted.
+//! needs frames where they were written, and that one is never compacted. A frame of which only some entries count is
+//! encoded again without the others.
 //!
 //! The caller's thread writes and syncs the copy in `spare/`. The writer then renames it over the segment, so a crash leaves
 //! one or the other, and both hold every entry that counts. Readers finish with the file that they have begun with.
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
 };
 
-use watertable_core::model::id::GroupId;
+use bytes::Bytes;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
     files::File,
-    frame::{self, align, narrow},
+    frame::{self, Head, align, narrow},
     group::lock,
     handle::{Done, Log, Shared},
     keeper::spare_dir,
@@ -51,6 +54,8 @@ pub(super) struct Compacted {
     segment: Segment,
     /// Its runs, by group and number.
     runs: BTreeMap<(GroupId, u64), SealedFrames>,
+    /// How many entries it holds.
+    entries: u64,
 }
 
 /// Whether a run is in a segment that may be compacted.
@@ -91,7 +96,28 @@ impl Remains {
         Ok(Some(Self { segment, header, runs }))
     }
 
-    /// The size of a copy.
+    /// Where the segment's first frame begins.
+    pub(crate) fn frames_start(&self) -> u64 {
+        self.header.frames_start()
+    }
+
+    /// Where the frames with entries that count are in the segment, with their padding, in the order of their offsets.
+    pub(crate) fn frame_ranges(&self) -> Vec<Range<u64>> {
+        let frames = self.runs.iter().flat_map(|(_, _, frames)| frames);
+        let range = |frame: &FrameAt| {
+            u64::from(frame.offset)..u64::from(frame.offset) + align(u64::from(frame.length))
+        };
+        let mut ranges: Vec<_> = frames.map(range).collect();
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges
+    }
+
+    /// Whether a frame holds both entries that count and entries that do not.
+    pub(crate) fn has_partly_dead_frame(&self) -> bool {
+        self.runs.iter().any(|(_, run, frames)| frames.iter().any(|frame| !is_whole(run, frame)))
+    }
+
+    /// The most bytes that a copy takes.
     pub(crate) fn bytes(&self) -> u64 {
         let frames = self.runs.iter().flat_map(|(_, _, frames)| frames);
         let frames: u64 = frames.map(|frame| align(u64::from(frame.length)) + FRAME_AT_BYTES).sum();
@@ -100,22 +126,23 @@ impl Remains {
 
     /// Writes the copy to `path`. Verifies all that it reads, so that a bad read does not become damage.
     fn copy(mut self, shared: &Shared, path: &Path) -> Result<Compacted, Error> {
-        let (header, from) = (Header { capacity: self.bytes(), ..self.header }, &self.segment);
+        let from = &self.segment;
+        let mut header = self.header;
         let checkpoint = from.read(HEADER_BYTES, header.checkpoint_bytes as usize)?;
         if crc32c::crc32c_append(from.seed, &checkpoint) != header.checkpoint_crc {
             return Err(from.corrupt(HEADER_BYTES, None, "the checksum of the checkpoint does not match"));
         }
         let file = shared.files.create(path).map_err(Error::io("create", path))?;
-        let mut output = Output { file: &*file, path, written: 0, buffer: header.encode().to_vec() };
+        // The header follows at the end, when the capacity is known.
+        let mut output = Output { file: &*file, path, written: 0, buffer: vec![0; HEADER_BYTES as usize] };
         output.add(&checkpoint)?;
-        for (group, _, frames) in &mut self.runs {
+        let mut entries = 0;
+        for (group, run, frames) in &mut self.runs {
             for at in frames {
-                let bytes = from.read(u64::from(at.offset), at.length as usize)?;
-                if frame::decode(&bytes, from.seed).is_none_or(|(_, length)| length != bytes.len()) {
-                    let what = "the checksum of a frame does not match";
-                    return Err(from.corrupt(u64::from(at.offset), Some(*group), what));
-                }
-                at.offset = narrow(output.position() as usize);
+                let (head, bytes) = read_counting(from, *group, run, at)?;
+                let offset = narrow(output.position() as usize);
+                *at = FrameAt { first: head.index, offset, length: narrow(bytes.len()), count: head.count };
+                entries += u64::from(head.count);
                 output.add(&bytes)?;
             }
         }
@@ -134,12 +161,51 @@ impl Remains {
             runs_crc: crc32c::crc32c_append(from.seed, &table),
         };
         output.buffer.extend([lists, table, trailer.encode().to_vec()].concat());
-        assert_eq!(output.position(), header.capacity, "the trailer ends the copy of {from:?}");
-        output.flush()?;
+        header.capacity = output.position();
+        output.finish(&header)?;
         let encryption = shared.options.encryption.as_ref();
         let segment = Segment::new(file, from.path.clone(), &header, header.capacity, encryption);
-        Ok(Compacted { path: path.into(), segment: segment.expect("the original has its key"), runs })
+        let mut segment = segment.expect("the original has its key");
+        segment.generation = from.generation + 1;
+        Ok(Compacted { path: path.into(), segment, runs, entries })
     }
+}
+
+/// Whether all entries of one of a run's frames count.
+fn is_whole(run: &Run, frame: &FrameAt) -> bool {
+    run.first <= frame.first && frame.first + u64::from(frame.count) - 1 <= run.last
+}
+
+/// Reads and verifies a frame of a run. Returns it with only the entries that count, and without padding.
+fn read_counting(from: &Segment, group: GroupId, run: &Run, at: &FrameAt) -> Result<(Head, Bytes), Error> {
+    let corrupt = |what| from.corrupt(u64::from(at.offset), Some(group), what);
+    let bytes = Bytes::from(from.read(u64::from(at.offset), at.length as usize)?);
+    let decoded = frame::decode(&bytes, from.seed).filter(|(_, length)| *length == bytes.len());
+    let (head, _) = decoded.ok_or_else(|| corrupt("the checksum of a frame does not match"))?;
+    if is_whole(run, at) {
+        return Ok((head, bytes));
+    }
+    let sealer = from.sealer(group);
+    let plain = match &sealer {
+        Some(sealer) => {
+            frame::open(&bytes, sealer).ok_or_else(|| corrupt("the entries of a frame do not decrypt"))?
+        }
+        None => bytes,
+    };
+    let mut counting = Vec::new();
+    let listed = frame::entry_ranges(&plain, head.count, |ordinal, range| {
+        let index = head.index + u64::from(ordinal);
+        if (run.first..=run.last).contains(&index) {
+            counting.push((Position::new(head.term, index), plain.slice(range)));
+        }
+    });
+    listed.ok_or_else(|| corrupt("the lengths of a frame's entries do not add up"))?;
+    let (first, _) = counting.first().ok_or_else(|| corrupt("unexpected entries in a frame"))?;
+    let head = Head { index: first.index, count: narrow(counting.len()), ..head };
+    let mut encoded = Vec::new();
+    let length = frame::encode_entries(&mut encoded, from.seed, sealer.as_ref(), &head, &counting);
+    encoded.truncate(length as usize);
+    Ok((head, encoded.into()))
 }
 
 /// A file that is written from its start.
@@ -162,6 +228,16 @@ impl Output<'_> {
         if self.buffer.len() < STEP_BYTES { Ok(()) } else { self.flush() }
     }
 
+    /// Writes the header at the start, and the rest.
+    fn finish(&mut self, header: &Header) -> Result<(), Error> {
+        if self.written == 0 {
+            self.buffer[..HEADER_BYTES as usize].copy_from_slice(&header.encode());
+        } else {
+            self.file.write_at(0, &header.encode()).map_err(Error::io("write", self.path))?;
+        }
+        self.flush()
+    }
+
     fn flush(&mut self) -> Result<(), Error> {
         let written = self.file.write_at(self.written, &self.buffer).and_then(|()| self.file.sync_data());
         self.written = self.position();
@@ -175,21 +251,28 @@ impl Log {
     /// while it copies. An error harms nothing: the segment stays as it is.
     pub fn compact(&self, sequence: u64, done: Done) {
         let shared = &self.0.shared;
-        match copy(shared, sequence) {
-            Ok(Some(compacted)) => {
-                lock(&shared.compacted).push(compacted);
-                self.sync(done); // the writer looks for copies after every batch
+        match Remains::find(shared, sequence) {
+            Ok(Some(remains)) if saves_enough(shared, remains.segment.capacity, remains.bytes()) => {
+                self.replace_by_copy(remains, done);
             }
             other => done(other.map(drop)),
         }
     }
+
+    /// Replaces a segment by a copy of its remains, however little that saves.
+    pub(super) fn replace_by_copy(&self, remains: Remains, done: Done) {
+        let shared = &self.0.shared;
+        match copy(shared, remains) {
+            Ok(compacted) => {
+                lock(&shared.compacted).push(compacted);
+                self.sync(done); // the writer looks for copies after every batch
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
 }
 
-fn copy(shared: &Shared, sequence: u64) -> Result<Option<Compacted>, Error> {
-    let Some(remains) = Remains::find(shared, sequence)? else { return Ok(None) };
-    if !saves_enough(shared, remains.segment.capacity, remains.bytes()) {
-        return Ok(None);
-    }
+fn copy(shared: &Shared, remains: Remains) -> Result<Compacted, Error> {
     let free = shared.files.free_bytes(&shared.dir).map_err(Error::io("measure", &shared.dir))?;
     if free < remains.bytes() + shared.options.free_bytes_min / FREE_DIVISOR {
         return Err(shared.full());
@@ -199,7 +282,7 @@ fn copy(shared: &Shared, sequence: u64) -> Result<Option<Compacted>, Error> {
     if compacted.is_err() {
         let _ = shared.files.remove(&path); // or the next start does
     }
-    compacted.map(Some)
+    compacted
 }
 
 impl Writer {
@@ -216,7 +299,7 @@ impl Writer {
         }
     }
 
-    /// Whether the segment is still needed, and the copy has all its runs. It lacks those of a group whose removal was
+    /// Whether the copy is of the segment's present file, and has all its runs. It lacks those of a group whose removal was
     /// submitted, but has been refused since.
     fn can_replace(&self, Compacted { segment, runs, .. }: &Compacted) -> bool {
         let is_live = |(group, number): &&(GroupId, u64)| {
@@ -224,19 +307,27 @@ impl Writer {
             durable.cell.lock().index.runs_in(segment.sequence).any(|run| run.number == *number)
         };
         self.live.get(&segment.sequence).is_some_and(|live| {
-            segment.capacity < live.segment.capacity && live.runs == runs.keys().filter(is_live).count()
+            segment.generation == live.segment.generation + 1
+                && live.runs == runs.keys().filter(is_live).count()
         })
     }
 
     /// Moves the runs to a copy that has got the name of its segment.
-    fn replace(&mut self, Compacted { segment, runs, .. }: Compacted) {
+    fn replace(&mut self, Compacted { segment, runs, entries, .. }: Compacted) {
         let segment = Arc::new(segment);
+        let mut counting = 0;
         for ((group, number), frames) in runs {
             let Some(durable) = self.groups.get(&group) else { continue };
             let mut locked = durable.cell.lock();
             for run in locked.index.runs_in(segment.sequence).filter(|run| run.number == number) {
                 (run.segment, run.frames) = (segment.clone(), Frames::Sealed(frames));
+                counting += run.last + 1 - run.first;
             }
+        }
+        // The copy has no leftovers, except for the entries that have died while it was being made.
+        self.shared.leftovers.forget(segment.sequence);
+        if counting < entries {
+            self.note_dead_entries(&[segment.sequence]);
         }
         let shared = &self.shared;
         let dirs = [lane_dir(&shared.dir, segment.lane), spare_dir(&shared.dir)];

@@ -1,5 +1,5 @@
 //! Crash tests. The workload uses several groups and both lanes, with segments so small that it rolls, seals,
-//! compacts and recycles all the time. The tests crash at each of its syncs and start the log again. Then each group must be in a
+//! compacts, erases and recycles all the time. The tests crash at each of its syncs and start the log again. Then each group must be in a
 //! state after some operation submitted for it, and not before the last acknowledged one. The workload goes on, and
 //! crashes again.
 
@@ -26,6 +26,7 @@ pub(super) fn small() -> Options {
         free_bytes_min: 0,
         writing: Writing::Inline,
         writes_pages: false,
+        erase_delay: Duration::ZERO,
         clock: Arc::new(|| Duration::ZERO),
         ..Options::default()
     }
@@ -187,6 +188,9 @@ impl Workload {
                 // The next batch goes first: it may trim, truncate or remove what has been copied.
                 compact_all(log);
             }
+            if batch % 10 == 0 && !self.has_failed() {
+                erase_all(log);
+            }
             if self.has_failed() || disk.has_crashed() {
                 return;
             }
@@ -317,6 +321,14 @@ impl Group {
 fn compact_all(log: &Log) {
     let end = log.0.shared.counters.sequence.load(Ordering::Relaxed);
     (0..end).for_each(|sequence| log.compact(sequence, Box::new(drop)));
+}
+
+/// Does the erasures that are due, each with the write that completes it.
+pub(super) fn erase_all(log: &Log) {
+    for erasure in log.due_erasures() {
+        log.erase(erasure, Box::new(drop));
+        log.0.pump();
+    }
 }
 
 /// The state of a group as the log shows it.

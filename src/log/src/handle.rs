@@ -22,6 +22,7 @@ use super::{
     files::{Files, FilesLock},
     group::{Cell, GroupState, lock},
     keeper::{self, Keeper},
+    leftovers::Leftovers,
     pages::PAGE_BYTES,
     queue::Queue,
     reader::{self, FrameCache},
@@ -71,7 +72,11 @@ pub struct Options {
     pub writing: Writing,
     /// Whether writes are of whole pages. Tests turn this off: old frames then lie right behind new ones far more often.
     pub writes_pages: bool,
-    /// Measures writes and syncs.
+    /// How long the bytes of entries that no longer count may stay in a file before they are [due](Log::due_erasures).
+    pub erase_delay: Duration,
+    /// Whether an entry of a group has to be erased. A segment without any such entry is never ended or copied for that.
+    pub holds_data: fn(GroupId, &Bytes) -> bool,
+    /// Measures writes and syncs, and the delay of erasing.
     pub clock: Clock,
     /// Called after every write.
     pub observer: Option<Observer>,
@@ -91,6 +96,8 @@ impl Default for Options {
             free_bytes_min: 256 << 20,
             writing: Writing::Threads,
             writes_pages: true,
+            erase_delay: Duration::from_hours(2),
+            holds_data: |_, _| true,
             clock: Arc::new(move || now() - start),
             observer: None,
             weigher: <[u8]>::len,
@@ -215,6 +222,9 @@ pub(super) struct Shared {
     pub survey: Mutex<Survey>,
     /// Copies that wait for the writer to put them in place of their segments.
     pub compacted: Mutex<Vec<Compacted>>,
+    pub leftovers: Leftovers,
+    /// The sequences of segments that wait for the writer to end them early.
+    pub ending: Mutex<Vec<u64>>,
 }
 
 impl Shared {
@@ -283,7 +293,7 @@ impl Log {
             "a segment has whole pages, not {bytes} bytes"
         );
         let locked = prepare_dirs(&*files, &dir)?;
-        let keeper = Keeper::open(&*files, &dir, (options.segment_bytes, options.free_bytes_min))?;
+        let keeper = Keeper::open(&*files, &dir, &options)?;
         let recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
         let cells = recovered.groups.iter().map(|(group, durable)| (*group, durable.cell.clone())).collect();
         let shared = Arc::new(Shared {
@@ -294,6 +304,8 @@ impl Log {
             counters: Counters::default(),
             survey: Mutex::default(),
             compacted: Mutex::default(),
+            leftovers: Leftovers::default(),
+            ending: Mutex::default(),
             cells: RwLock::new(cells),
             dir,
             options,

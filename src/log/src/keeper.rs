@@ -3,8 +3,8 @@
 //! otherwise it only recycles, inline.
 //!
 //! A spare is a file of `segment_bytes` in `spare/`, written once in full: overwriting it changes neither its size
-//! nor its block map, so syncs are cheap. Its contents do not matter. A failure of the keeper is no error: without a
-//! spare, the writer creates the file itself.
+//! nor its block map, so syncs are cheap. Its contents do not matter to recovery, but the old frames of a recycled
+//! file must be erased in time. A failure of the keeper is no error: without a spare, the writer creates the file itself.
 
 use std::{
     collections::BTreeMap,
@@ -19,10 +19,11 @@ use std::{
 };
 
 use super::{
+    erase::clear,
     error::Error,
     files::{File, Files},
     group::lock,
-    handle::{Shared, Writing},
+    handle::{Options, Shared, Writing},
     pages::Pages,
     segment::{Segment, file_name, lane_dir, sequence_of},
 };
@@ -42,12 +43,24 @@ const CUT_STEP_BYTES: u64 = 1 << 20;
 const CUT_DIVISOR: u64 = 1024;
 const CUT_PAUSE: Duration = Duration::from_millis(25);
 
+/// A file that is ready to become a segment.
+pub(super) struct Spare {
+    pub path: PathBuf,
+    /// When its old frames are due to be erased; `None`: it has none that matter.
+    pub due: Option<Duration>,
+}
+
+impl Spare {
+    fn is_due(&self, now: Duration) -> bool {
+        self.due.is_some_and(|due| due <= now)
+    }
+}
+
 #[derive(Default)]
 struct Jobs {
-    /// Files ready to become segments.
-    spares: Vec<PathBuf>,
-    /// Segments no longer needed.
-    free: Vec<Arc<Segment>>,
+    spares: Vec<Spare>,
+    /// Segments no longer needed, and when their leftovers are due.
+    free: Vec<(Arc<Segment>, Option<Duration>)>,
     /// Segments to write zeros ahead in, by sequence, and up to which offset.
     fill: BTreeMap<u64, (Arc<Segment>, u64)>,
     /// Removed files that still take space, and their lengths.
@@ -101,11 +114,8 @@ fn has_room(shared: &Shared, bytes: u64) -> bool {
 impl Keeper {
     /// Finds the spares. Removes files of another size, which a crash has left, and surplus ones. If the disk is
     /// nearly full it removes all: the node must still open its stores and accept requests that free space.
-    pub(crate) fn open(
-        files: &dyn Files,
-        dir: &Path,
-        (segment_bytes, free_bytes_min): (u64, u64),
-    ) -> Result<Self, Error> {
+    pub(crate) fn open(files: &dyn Files, dir: &Path, options: &Options) -> Result<Self, Error> {
+        let Options { segment_bytes, free_bytes_min, .. } = *options;
         let dir = spare_dir(dir);
         let mut jobs = Jobs::default();
         let mut next = 0;
@@ -116,7 +126,7 @@ impl Keeper {
             let length =
                 files.open(&path).and_then(|file| file.length()).map_err(Error::io("open", &path))?;
             if length == segment_bytes && jobs.spares.len() < SPARES_MAX && free >= free_bytes_min / 2 {
-                jobs.spares.push(path);
+                jobs.spares.push(Spare { path, due: Some(options.erasure_deadline_after_start()) });
             } else {
                 files.remove(&path).map_err(Error::io("remove", &path))?;
             }
@@ -133,8 +143,28 @@ impl Keeper {
     }
 
     /// Takes a file ready to become a segment of `segment_bytes`.
-    pub(crate) fn take_spare(&self) -> Option<PathBuf> {
+    pub(crate) fn take_spare(&self) -> Option<Spare> {
         lock(&self.jobs).spares.pop()
+    }
+
+    /// Whether the old frames of a spare are due to be erased.
+    pub(crate) fn has_due_spare(&self, now: Duration) -> bool {
+        lock(&self.jobs).spares.iter().any(|spare| spare.is_due(now))
+    }
+
+    /// Overwrites the spares that are due with zeros.
+    pub(crate) fn clear_due_spares(&self, shared: &Shared) -> Result<(), Error> {
+        let now = (shared.options.clock)();
+        // The writer must not take a spare while it is being overwritten.
+        let take_due = || lock(&self.jobs).spares.extract_if(.., |spare| spare.is_due(now)).next();
+        while let Some(Spare { path, due }) = take_due() {
+            let file = shared.files.open(&path);
+            let cleared = file.and_then(|file| clear(&*file, 0..shared.options.segment_bytes));
+            let cleared = cleared.map_err(Error::io("erase", &path));
+            lock(&self.jobs).spares.push(Spare { path, due: due.filter(|_| cleared.is_err()) });
+            cleared?;
+        }
+        Ok(())
     }
 
     /// A path for a new file in `spare/`.
@@ -160,11 +190,11 @@ impl Keeper {
         self.wake.notify_one();
     }
 
-    /// Hands over a segment that is no longer needed.
-    pub(crate) fn free(&self, segment: Arc<Segment>) {
+    /// Hands over a segment that is no longer needed. `due`: when its leftovers must be erased.
+    pub(crate) fn free(&self, segment: Arc<Segment>, due: Option<Duration>) {
         let mut jobs = lock(&self.jobs);
         jobs.fill.remove(&segment.sequence);
-        jobs.free.push(segment);
+        jobs.free.push((segment, due));
         drop(jobs);
         self.wake.notify_one();
     }
@@ -211,10 +241,10 @@ impl Keeper {
             }
             return true;
         }
-        if let Some(segment) = jobs.free.pop() {
+        if let Some((segment, due)) = jobs.free.pop() {
             let spares = jobs.spares.len();
             drop(jobs);
-            self.take_back(shared, segment, spares < SPARES_MAX);
+            self.take_back(shared, segment, due, spares < SPARES_MAX);
             return true;
         }
         let prepare = std::mem::take(&mut jobs.prepare);
@@ -241,11 +271,11 @@ impl Keeper {
     }
 
     /// Recycles or removes a segment. If a reader still has it open, it must not be overwritten and is removed.
-    fn take_back(&self, shared: &Shared, segment: Arc<Segment>, wanted: bool) {
-        let usual = segment.capacity == shared.options.segment_bytes && segment.filled() == segment.capacity;
+    fn take_back(&self, shared: &Shared, segment: Arc<Segment>, due: Option<Duration>, wanted: bool) {
+        let usual = segment.capacity == shared.options.segment_bytes && segment.is_written_in_full();
         let path = segment.path.clone();
         let result = match Arc::try_unwrap(segment) {
-            Ok(_) if usual && wanted => self.recycle(shared, &path),
+            Ok(_) if usual && wanted => self.recycle(shared, &path, due),
             Ok(segment) if matches!(shared.options.writing, Writing::Threads) => self.remove(shared, segment),
             Ok(_) | Err(_) => shared.files.remove(&path),
         };
@@ -264,12 +294,16 @@ impl Keeper {
 
     /// The new name must be durable before the contents change. Otherwise a crash could bring back the old name with
     /// contents that do not belong to it.
-    fn recycle(&self, shared: &Shared, path: &Path) -> io::Result<()> {
+    fn recycle(&self, shared: &Shared, path: &Path, due: Option<Duration>) -> io::Result<()> {
         let spare = self.new_path(shared);
         shared.files.rename(path, &spare)?;
-        shared.files.sync_dir(&spare_dir(&shared.dir))?;
-        shared.files.sync_dir(path.parent().expect("a segment is in a lane's directory"))?;
-        lock(&self.jobs).spares.push(spare);
+        let dirs = [&spare_dir(&shared.dir), path.parent().expect("a segment is in a lane's directory")];
+        if let Err(error) = dirs.into_iter().try_for_each(|dir| shared.files.sync_dir(dir)) {
+            // A file that is no spare would never be erased.
+            let _ = shared.files.remove(&spare);
+            return Err(error);
+        }
+        lock(&self.jobs).spares.push(Spare { path: spare, due });
         Ok(())
     }
 
@@ -281,7 +315,7 @@ impl Keeper {
         let path = self.new_path(shared);
         let made = self.fill_spare(shared, &path, bytes);
         match made {
-            Ok(true) => lock(&self.jobs).spares.push(path),
+            Ok(true) => lock(&self.jobs).spares.push(Spare { path, due: None }),
             // The next start removes the unfinished file.
             Ok(false) => {}
             Err(error) => {

@@ -29,8 +29,10 @@
 //!   (vote, floor, last, lane) never needs an older segment.
 //! - A file gets its name `*.segment` in a lane only after its header and checkpoint are synced, and the lane's
 //!   previous segment is sealed and synced. So only the last segment of a lane may have a torn tail.
-//! - A sealed segment never changes. But unless it is the last of its lane, its file may be replaced, atomically, by one
-//!   without the frames that no longer count (`compact`).
+//! - The frames and the footer of a sealed segment never change. But unless it is the last of its lane, its file may be
+//!   replaced, atomically, by one without the entries that no longer count (`compact`).
+//! - The bytes of an entry that no longer counts stay in a file for `Options::erase_delay` at most, plus the time that the
+//!   caller takes to call `Log::erase`.
 //! - A frame's checksum covers its segment's sequence number, and each opening of the log writes under a new *life*
 //!   number. So old frames in a recycled segment, or behind a cut tail, are never taken for new ones.
 //!
@@ -54,24 +56,27 @@
 //!
 //! # Deliberately absent
 //! Async, compression, checksummed batches, and any knowledge of what an entry contains.
-//! Time comes from `Options::clock`, only for measurements. There is no index file: the index is in the segments.
+//! Time comes from `Options::clock`, only for measurements and for erasing.
+//! There is no index file: the index is in the segments.
 //!
 //! # Price
 //! A segment stays while any group has an entry in it, and compacting it means copying. That is why there are two lanes,
-//! and why a group that writes little must be trimmed for the sake of the others (`Log::pinning`). An idle lane keeps its
-//! last segment, trimmed or not.
+//! and why a group that writes little must be trimmed for the sake of the others (`Log::pinning`). An idle lane keeps a
+//! last segment, even if it is empty.
 //! The in-memory index takes about 80 bytes per group and segment, and 24 bytes per frame in unsealed segments.
 
 #![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod commit;
 mod compact;
+mod erase;
 mod error;
 mod files;
 mod frame;
 mod group;
 mod handle;
 mod keeper;
+mod leftovers;
 mod memory;
 mod pages;
 mod queue;
@@ -86,6 +91,7 @@ mod submit;
 mod tail;
 mod writer;
 
+pub use erase::Erasure;
 pub use error::Error;
 pub use files::{File, Files, StdFiles};
 pub use handle::{Clock, Done, Log, Observer, Options, Progress, Work, WriteBatch, Writing};
@@ -96,6 +102,8 @@ pub use segment::Lane;
 mod compact_test;
 #[cfg(test)]
 mod crash_test;
+#[cfg(test)]
+mod erase_test;
 #[cfg(test)]
 mod files_test;
 #[cfg(test)]

@@ -192,6 +192,23 @@ impl MemoryFiles {
         self.used.load(Ordering::Relaxed)
     }
 
+    /// Calls `visit` with the path and each stretch of written pages of every file below `dir`. The pages between the
+    /// stretches are zeros. This looks from outside the experiment: it meets no fault, and counts as no read.
+    pub fn visit_contents(&self, dir: &Path, mut visit: impl FnMut(&Path, &[u8])) {
+        let disk = lock(&self.disk);
+        let mut stretch = Vec::new();
+        for (path, inode) in disk.names.iter().filter(|(path, _)| path.starts_with(dir)) {
+            let inode = lock(inode);
+            for (number, page) in &inode.live.pages {
+                stretch.extend_from_slice(&page[..]);
+                if !inode.live.pages.contains_key(&(number + 1)) {
+                    visit(path, &stretch);
+                    stretch.clear();
+                }
+            }
+        }
+    }
+
     /// Crashes and restarts the machine: open files become unusable, locks are released, and `crash` decides which
     /// unsynced data survives.
     pub fn crash(&self, crash: Crash) {

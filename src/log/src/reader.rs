@@ -32,12 +32,12 @@ pub(super) struct FrameCache {
     lists: Mutex<VecDeque<CachedList>>,
 }
 
-/// A frame list, by its segment's sequence and capacity, and its offset there. Compacting lowers the capacity.
+/// A frame list, by its segment's sequence and generation, and its offset there.
 type CachedList = ((u64, u64, u32), Arc<Vec<FrameAt>>);
 
 impl FrameCache {
     fn get(&self, segment: &Segment, group: GroupId, at: &SealedFrames) -> Result<Arc<Vec<FrameAt>>, Error> {
-        let key = (segment.sequence, segment.capacity, at.offset);
+        let key = (segment.sequence, segment.generation, at.offset);
         let mut lists = lock(&self.lists);
         if let Some(place) = lists.iter().position(|(cached, _)| *cached == key) {
             let list = lists.remove(place).expect("a place just found");

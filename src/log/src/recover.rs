@@ -37,6 +37,8 @@ pub(super) struct Recovered {
     pub groups: BTreeMap<GroupId, Durable>,
     pub actives: [Option<Active>; 2],
     pub live: BTreeMap<u64, Live>,
+    /// The sequences of the segments that may hold leftovers.
+    pub suspects: Vec<u64>,
     /// Number of the next frame.
     pub number: u64,
     /// Life of this process.
@@ -79,7 +81,7 @@ pub(super) fn recover(
         let last = lane.segments.last().map(|found| found.segment.sequence);
         for Found { segment, .. } in &lane.segments {
             let sealed = Some(segment.sequence) != last || lane.sealed;
-            live.insert(segment.sequence, Live { segment: segment.clone(), runs: 0, sealed });
+            live.insert(segment.sequence, Live { segment: segment.clone(), runs: 0, sealed, has_data: true });
         }
     }
     for (group, hard) in hard {
@@ -94,8 +96,21 @@ pub(super) fn recover(
     let life = lanes.iter().flat_map(lives).max().unwrap_or(0) + 1;
     let number = lanes.iter().flat_map(numbers).max().unwrap_or(0);
     let sequence = live.last_key_value().map_or(1, |(sequence, _)| sequence + 1);
+    let suspects = lanes.iter().flat_map(|lane| suspects(lane, &groups)).collect();
     let actives = lanes.map(|lane| active(lane, &groups));
-    Ok(Recovered { groups, actives, live, number, life, sequence })
+    Ok(Recovered { groups, actives, live, suspects, number, life, sequence })
+}
+
+/// The segments of a lane that may hold leftovers. Only an unsealed segment was read far enough to rule that out.
+fn suspects(lane: &LaneFound, groups: &BTreeMap<GroupId, Durable>) -> Vec<u64> {
+    let mut sequences: Vec<u64> = lane.segments.iter().map(|found| found.segment.sequence).collect();
+    let (Some(&last), Some(scan)) = (sequences.last(), &lane.scan) else { return sequences };
+    let written: u64 = scan.frames.iter().map(|frame| u64::from(frame.head.count)).sum();
+    let counting: u64 = groups.values().map(|durable| durable.cell.lock().index.entries_in(last)).sum();
+    if !lane.sealed && !scan.has_stale_tail && written == counting {
+        sequences.pop();
+    }
+    sequences
 }
 
 fn lost(dir: &Path, group: GroupId, index: u64) -> Error {

@@ -2,8 +2,9 @@
 //! the new segment's checkpoint reflects exactly what is durable.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use watertable_core::model::id::GroupId;
@@ -12,7 +13,7 @@ use super::{
     error::Error,
     files::File,
     frame::{self, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
-    keeper::spare_dir,
+    keeper::{Spare, spare_dir},
     pages::PAGE_BYTES,
     run::Frames,
     segment::{
@@ -24,6 +25,25 @@ use super::{
 
 /// One part in this many of a segment is kept for frames without entries: a full disk must still accept a trim.
 const RESERVE_DIVISOR: u64 = 64;
+
+/// Why a lane moves on to another segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// The lane needs room for so many bytes.
+    Room(u64),
+    /// The segment has leftovers that are due. Such a lane is slow, and needs no spare.
+    Erasure,
+}
+
+/// A file in `spare/` that is about to become a segment.
+struct NewFile {
+    file: Arc<dyn File>,
+    path: PathBuf,
+    /// Up to which offset it is written.
+    filled: u64,
+    /// When its old frames are due to be erased, if it has any.
+    due: Option<Duration>,
+}
 
 impl Writer {
     /// The sequence number that the next segment gets. Only the writer changes it.
@@ -38,7 +58,8 @@ impl Writer {
             self.flush()?;
         }
         if !self.has_room(lane, bytes + footer, entries_frames == 0) {
-            self.roll(lane, bytes + footer)?;
+            self.fills_segments |= self.lanes[lane as usize].active.is_some();
+            self.roll(lane, Reason::Room(bytes + footer))?;
         }
         if self.lanes[lane as usize].active.as_ref().is_some_and(|active| active.reopen) {
             self.reopen(lane)?;
@@ -90,8 +111,20 @@ impl Writer {
         Ok(())
     }
 
-    /// Seals a lane's segment and makes another with room for `bytes`. The current batch must be empty.
-    fn roll(&mut self, lane: Lane, bytes: u64) -> Result<(), Error> {
+    /// Moves on to another segment although the lane's last one has room. The current batch must be empty.
+    pub(crate) fn roll_early(&mut self, lane: Lane) -> Result<(), Error> {
+        if let Some(active) = &self.lanes[lane as usize].active {
+            active.segment.end_early();
+        }
+        self.roll(lane, Reason::Erasure)
+    }
+
+    /// Seals a lane's segment and makes another. The current batch must be empty.
+    fn roll(&mut self, lane: Lane, reason: Reason) -> Result<(), Error> {
+        let bytes = match reason {
+            Reason::Room(bytes) => bytes,
+            Reason::Erasure => 0,
+        };
         let checkpoint =
             encode_checkpoint(self.groups.iter().map(|(group, durable)| (*group, &durable.hard)));
         let fixed = align(HEADER_BYTES + checkpoint.len() as u64) + TRAILER_BYTES + FRAME_HEADER_BYTES as u64;
@@ -100,11 +133,12 @@ impl Writer {
         let capacity = usual.max(needed.next_multiple_of(PAGE_BYTES));
         assert!(capacity <= CAPACITY_MAX, "a segment of {capacity} bytes is too large");
         // Make the file before sealing: if that fails, the old segment's reserve can still be written to.
-        let (file, path, filled) = self.new_file(capacity)?;
+        let new = self.new_file(capacity, reason)?;
+        let path = new.path.clone();
         let made = self
             .settle_others(lane)
             .and_then(|()| self.seal(lane))
-            .and_then(|()| self.make_segment(lane, capacity, &checkpoint, file, &path, filled));
+            .and_then(|()| self.make_segment(lane, capacity, &checkpoint, new));
         if made.is_err() {
             // It never became a segment. If this fails, the next start removes it.
             let _ = self.shared.files.remove(&path);
@@ -125,14 +159,15 @@ impl Writer {
         Ok(())
     }
 
-    /// A file for a segment: a spare, or a new one. Returns also its path, and up to which offset it is written.
-    fn new_file(&mut self, capacity: u64) -> Result<(Arc<dyn File>, PathBuf, u64), Error> {
+    /// A file for a segment: a spare, or a new one.
+    fn new_file(&mut self, capacity: u64, reason: Reason) -> Result<NewFile, Error> {
         let shared = &self.shared;
         if capacity == shared.options.segment_bytes
-            && let Some(path) = shared.keeper.take_spare()
+            && reason != Reason::Erasure
+            && let Some(Spare { path, due }) = shared.keeper.take_spare()
         {
             let file = shared.files.open(&path).map_err(Error::writing("open", &path))?;
-            return Ok((file, path, capacity));
+            return Ok(NewFile { file, path, filled: capacity, due });
         }
         let free = shared.files.free_bytes(&shared.dir).map_err(Error::writing("measure", &shared.dir))?;
         if free < shared.options.free_bytes_min.saturating_add(capacity) {
@@ -140,7 +175,7 @@ impl Writer {
         }
         let path = shared.keeper.new_path(shared);
         let file = shared.files.create(&path).map_err(Error::writing("create", &path))?;
-        Ok((file, path, 0))
+        Ok(NewFile { file, path, filled: 0, due: None })
     }
 
     /// Makes a file the lane's segment. Header and checkpoint are durable before it gets the segment's name.
@@ -149,10 +184,9 @@ impl Writer {
         lane: Lane,
         capacity: u64,
         checkpoint: &[u8],
-        file: Arc<dyn File>,
-        path: &Path,
-        filled: u64,
+        new: NewFile,
     ) -> Result<(), Error> {
+        let NewFile { file, ref path, filled, due } = new;
         let sequence = self.sequence();
         let encryption = self.shared.options.encryption.as_ref();
         let header = Header {
@@ -182,7 +216,11 @@ impl Writer {
         let filled = filled.max(header.frames_start());
         let segment = Segment::new(file, name, &header, filled, encryption);
         let segment = Arc::new(segment.expect("what is encrypted now has a key"));
-        self.live.insert(sequence, Live { segment: segment.clone(), runs: 0, sealed: false });
+        self.live
+            .insert(sequence, Live { segment: segment.clone(), runs: 0, sealed: false, has_data: false });
+        if let Some(due) = due {
+            self.shared.leftovers.note_tail(sequence, due);
+        }
         self.lanes[lane as usize].active = Some(Active::new(segment, header.frames_start(), self.life));
         self.shared.counters.sequence.store(sequence + 1, Ordering::Relaxed);
         Ok(())

@@ -1,7 +1,7 @@
 //! Runs: where the durable entries of a group are. A run is a series of entries of one term in one segment, written
 //! without a truncation or a change of lane in between.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, ops::RangeInclusive, sync::Arc};
 
 use watertable_core::model::id::Position;
 
@@ -60,6 +60,13 @@ impl Index {
         let after = self.runs.partition_point(|run| run.first <= index);
         let run = self.runs.get(after.checked_sub(1)?)?;
         (index <= run.last).then_some(run)
+    }
+
+    /// The sequences of the segments that hold entries of this range. A segment may come several times.
+    pub(crate) fn segments_of(&self, indexes: RangeInclusive<u64>) -> impl Iterator<Item = u64> {
+        let first = self.runs.partition_point(|run| run.last < *indexes.start());
+        let runs = self.runs.range(first..).take_while(move |run| run.first <= *indexes.end());
+        runs.map(|run| run.segment.sequence)
     }
 
     /// Adds a frame just written, which replaces all entries from its first index on. Calls `left` with the segment
@@ -147,6 +154,12 @@ impl Index {
                 frames.shrink_to_fit();
             }
         }
+    }
+
+    /// How many entries that count are in one segment.
+    pub(crate) fn entries_in(&self, sequence: u64) -> u64 {
+        let runs = self.runs.iter().filter(|run| run.segment.sequence == sequence);
+        runs.map(|run| run.last + 1 - run.first).sum()
     }
 
     /// The runs in one segment.

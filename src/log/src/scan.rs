@@ -4,6 +4,7 @@ use bytes::Bytes;
 use watertable_core::model::id::GroupId;
 
 use super::{
+    erase::is_zeros,
     error::Error,
     frame::{self, FRAME_ALIGN, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
     segment::{Header, Segment},
@@ -25,6 +26,8 @@ pub(super) struct Scan {
     pub end: u64,
     /// The life of the last frame.
     pub life: u32,
+    /// Whether anything but zeros follows the last frame.
+    pub has_stale_tail: bool,
 }
 
 /// Reads every frame of a segment. If it is sealed, they must reach up to `sealed_end`. If not, they end at the first
@@ -34,7 +37,7 @@ pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) 
     let length = segment.file.length().map_err(Error::io("measure", &segment.path))?;
     let end = sealed_end.unwrap_or(segment.capacity).min(length);
     let bytes = segment.read(start, end.saturating_sub(start) as usize)?;
-    let mut scan = Scan { frames: Vec::new(), end: start, life: header.life };
+    let mut scan = Scan { frames: Vec::new(), end: start, life: header.life, has_stale_tail: false };
     let mut next_number = header.number;
     loop {
         let at = (scan.end - start) as usize;
@@ -64,6 +67,7 @@ pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) 
         Some(_) => {}
         None => check_torn(segment, &bytes, &scan, next_number, start)?,
     }
+    scan.has_stale_tail = !is_zeros(bytes.get((scan.end - start) as usize..).unwrap_or_default());
     Ok(scan)
 }
 

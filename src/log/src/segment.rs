@@ -58,7 +58,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -339,6 +339,8 @@ pub(super) struct Segment {
     pub lane: Lane,
     pub sequence: u64,
     pub capacity: u64,
+    /// How often it was compacted since the log was opened.
+    pub generation: u64,
     /// The value that its checksums start from.
     pub seed: u32,
     /// Encrypts its entries.
@@ -347,6 +349,8 @@ pub(super) struct Segment {
     filled: AtomicU64,
     /// Held while zeros are written ahead.
     filling: Mutex<()>,
+    /// Whether it was sealed early, so that a part before its trailer was never written.
+    is_sparse: AtomicBool,
 }
 
 impl std::fmt::Debug for Segment {
@@ -371,9 +375,11 @@ impl Segment {
             lane: header.lane,
             sequence: header.sequence,
             capacity: header.capacity,
+            generation: 0,
             seed: frame::seed(header.sequence),
             filled: AtomicU64::new(filled),
             filling: Mutex::new(()),
+            is_sparse: AtomicBool::new(false),
         })
     }
 
@@ -408,6 +414,16 @@ impl Segment {
 
     pub(crate) fn filled(&self) -> u64 {
         self.filled.load(Ordering::Acquire)
+    }
+
+    /// Notes that it is about to be sealed, however little of it is written.
+    pub(crate) fn end_early(&self) {
+        self.is_sparse.store(self.filled() < self.capacity, Ordering::Release);
+    }
+
+    /// Whether its file has all its blocks, as a spare must.
+    pub(crate) fn is_written_in_full(&self) -> bool {
+        self.filled() == self.capacity && !self.is_sparse.load(Ordering::Acquire)
     }
 
     /// The error that `what` is wrong at `offset`.

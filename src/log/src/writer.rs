@@ -38,6 +38,8 @@ pub(super) struct Live {
     pub segment: Arc<Segment>,
     pub runs: usize,
     pub sealed: bool,
+    /// Whether an entry in it may have to be erased; see `Options::holds_data`.
+    pub has_data: bool,
 }
 
 /// The segment of a lane that is being written.
@@ -117,6 +119,8 @@ pub(super) struct Writer {
     pub live: BTreeMap<u64, Live>,
     pub number: u64,
     pub life: u32,
+    /// Whether the log gets enough entries to fill segments.
+    pub fills_segments: bool,
     /// The current batch, in order.
     pub batch: Vec<Encoded>,
     pub placed: Vec<Placed>,
@@ -133,9 +137,17 @@ impl Writer {
     pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered) -> Self {
         shared.counters.sequence.store(recovered.sequence, Ordering::Relaxed);
         let lanes = recovered.actives.map(|active| LaneFile { active, ..LaneFile::default() });
+        let due = shared.options.erasure_deadline_after_start();
+        for sequence in recovered.suspects {
+            shared.leftovers.note_entries(sequence, due);
+        }
+        let whole =
+            recovered.live.values().filter(|live| live.segment.capacity >= shared.options.segment_bytes);
+        let fills_segments = shared.keeper.has_spare() || whole.count() > Lane::ALL.len();
         Self {
             shared,
             lanes,
+            fills_segments,
             groups: recovered.groups,
             live: recovered.live,
             number: recovered.number,
@@ -164,7 +176,7 @@ impl Writer {
                 break Err(error);
             }
         };
-        if let Err(error) = outcome {
+        if let Err(error) = outcome.and_then(|()| self.end_due_segments()) {
             self.give_up(&error, operations);
         }
         self.install_compacted();
@@ -280,6 +292,7 @@ impl Writer {
             // Part of it may be on disk now. A new life keeps recovery from taking that for what is written next.
             self.life += 1;
             active.reopen = true;
+            self.shared.leftovers.note_tail(segment.sequence, self.shared.options.erasure_deadline());
             return Err(error);
         }
         let write_done = clock();
@@ -307,14 +320,13 @@ impl Writer {
 
     /// Has the keeper prepare the file space needed soon.
     fn look_ahead(&mut self, lane: Lane) {
-        let has_had_several = self.sequence() > Lane::ALL.len() as u64;
         let Some(active) = self.lanes[lane as usize].active.as_mut() else { return };
         if !matches!(self.shared.options.writing, Writing::Threads) {
             return;
         }
         self.shared.keeper.fill(&active.segment, active.position);
-        // Once a log has had several segments it always keeps a spare, which also gives a full disk some room.
-        if !active.asked && (has_had_several || active.position > active.segment.capacity / 2) {
+        // Once a log has filled a segment it always keeps a spare, which also gives a full disk some room.
+        if !active.asked && (self.fills_segments || active.position > active.segment.capacity / 2) {
             active.asked = true;
             self.shared.keeper.prepare();
         }
