@@ -33,6 +33,7 @@ mod discard;
 mod disk;
 mod docs;
 mod dynamodb;
+mod erasure;
 mod escapes;
 mod expiry;
 mod failover;

@@ -104,6 +104,7 @@ async fn what_cannot_be_run_is_refused_with_the_reason() {
             "`rocks` is no storage engine: say fjall, redb, sled or memory",
         ),
         ("", vec!["serve", "--partitions", "10001"], "10001 is not in 1..=10000"),
+        ("", vec!["serve", "--erase-within", "9s"], "erase-within: 9s is less than 10s"),
         ("", vec!["serve", "--bootstrap", "--join", &cluster.nodes[0].address], "cannot be used with"),
     ] {
         fs::write(&other, text).expect("written");

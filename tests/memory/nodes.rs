@@ -37,6 +37,7 @@ async fn start(join: Vec<String>) -> Node {
         replace_after: None,
         split_bytes: None,
         shard_rollover: None,
+        erase_within: Default::default(),
         move_rate: 64 << 20,
         function_endpoint: None,
         cluster_secret: Some(Secret::of([1, 2, 3, 4])),

@@ -191,6 +191,7 @@ impl Machine {
             replace_after: (plan.replace_after_ms > 0).then(|| Duration::from_millis(plan.replace_after_ms)),
             split_bytes: None,
             shard_rollover: (plan.rollover_ms > 0).then(|| Duration::from_millis(plan.rollover_ms)),
+            erase_within: node::EraseWithin::default(),
             move_rate: if plan.move_rate == 0 { u64::MAX } else { plan.move_rate },
             function_endpoint: None,
             cluster_secret: Some(Secret::of([0; 4])),

@@ -41,6 +41,8 @@ pub struct Config {
     pub split_size_mib: NonZero<u32>,
     /// The age at which a shard is closed and continued by a child: a duration, or `never`.
     pub shard_rollover: String,
+    /// How soon the bytes of trimmed or discarded records leave the log's files: a duration.
+    pub erase_within: String,
     /// How long a node may be down before its replicas are rebuilt on others: a duration, or `never`.
     pub replace_after: String,
     /// The most that this node copies for moves of replicas, MiB a second.
@@ -111,6 +113,7 @@ impl Default for Config {
             partitions: 1,
             split_size_mib: const { NonZero::new(2048).expect("it is not 0") },
             shard_rollover: "4h".to_owned(),
+            erase_within: "4h".to_owned(),
             replace_after: "30m".to_owned(),
             move_rate_mib: const { NonZero::new(64).expect("it is not 0") },
             archive: None,

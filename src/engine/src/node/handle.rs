@@ -82,6 +82,7 @@ pub(super) struct Shared {
     pub throttle: Arc<Throttle>,
     pub default_partitions: u32,
     pub shard_rollover: Option<Duration>,
+    pub erase_within: super::EraseWithin,
     /// The children that were born here since the items were last flushed.
     pub unflushed_births: std::sync::Mutex<std::collections::BTreeSet<GroupId>>,
     pub function_endpoint: Option<String>,

@@ -35,6 +35,7 @@ use super::{
     admission::AdmissionControl,
     archive::{ArchiveAccess, ArchiveSettings},
     catalog_machine::CatalogMachine,
+    erasure::{self, EraseWithin},
     generation,
     handle::Shared,
     identity::{self, LocalCatalog, StartupSecrets},
@@ -68,6 +69,8 @@ pub struct Settings {
     pub split_bytes: Option<u64>,
     /// The age at which the shards led here roll over; absent: never.
     pub shard_rollover: Option<Duration>,
+    /// How soon the bytes of trimmed records leave the log's files.
+    pub erase_within: EraseWithin,
     /// The most that it copies for moves, bytes a second.
     pub move_rate: u64,
     /// Its archive.
@@ -220,6 +223,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         throttle: Throttle::new(settings.move_rate).into(),
         default_partitions: settings.partitions,
         shard_rollover: settings.shard_rollover,
+        erase_within: settings.erase_within,
         function_endpoint: settings.function_endpoint.clone(),
         expressions: expression::Cache::new(EXPRESSIONS_MAX, EXPRESSIONS_BYTES_MAX),
         readers: Default::default(),
@@ -321,6 +325,8 @@ fn open_log(
         observer: Some(Arc::new(move |batch| metrics.record_log_write(batch))),
         encryption: environment.encryption.clone(),
         weigher: watertable_core::partition::entry::uncompressed_len,
+        erase_delay: settings.erase_within.log_delay(),
+        holds_data: erasure::holds_data,
         ..log::Options::default()
     };
     Ok(Log::open(environment.files.clone(), settings.data.join("log"), options)?)
@@ -583,7 +589,7 @@ impl Node {
         self.shared.catalog_group.stop().await;
         self.shared.tasks.stop(Duration::from_secs(5)).await;
         let items = self.shared.items.clone();
-        let flushed = self.shared.environment.blocking(move || items.flush()).await;
+        let flushed = self.shared.environment.flushing(move || items.flush()).await;
         if !matches!(flushed, Ok(Ok(()))) {
             tracing::warn!("could not flush the items: the next start replays them from the log");
         }

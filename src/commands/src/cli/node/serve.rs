@@ -16,7 +16,7 @@ use watertable_core::{
     catalog::{AccessKey, Command, REPLICAS_PER_NODE_MAX, SecretText},
     model::format,
 };
-use watertable_engine::node::{ArchiveKeys, ArchiveSettings, Node, Settings, StartError};
+use watertable_engine::node::{ArchiveKeys, ArchiveSettings, EraseWithin, Node, Settings, StartError};
 use watertable_net::{
     http_client::DeniedAddresses,
     tls::{Certificate, CertificateSource, Invitation},
@@ -117,6 +117,9 @@ pub(crate) struct Arguments {
     /// The age at which a shard is closed and continued by a child; or `never` [default: 4h].
     #[arg(long, value_name = "DURATION|never")]
     shard_rollover: Option<String>,
+    /// How soon the bytes of trimmed or discarded records leave the log's files; 10s or more [default: 4h].
+    #[arg(long, value_name = "DURATION")]
+    erase_within: Option<String>,
     /// How long a node may be down before its replicas are rebuilt on others; or `never` [default: 30m].
     ///
     /// Give all nodes the same value: that of the catalog's leader counts.
@@ -212,6 +215,7 @@ impl Arguments {
         config.partitions = self.partitions.unwrap_or(config.partitions);
         config.split_size_mib = self.split_size_mib.unwrap_or(config.split_size_mib);
         config.shard_rollover = self.shard_rollover.unwrap_or(config.shard_rollover);
+        config.erase_within = self.erase_within.unwrap_or(config.erase_within);
         config.replace_after = self.replace_after.unwrap_or(config.replace_after);
         config.move_rate_mib = self.move_rate_mib.unwrap_or(config.move_rate_mib);
         config.cache_mib = self.cache_mib.map(|mib| mib.get().into()).or(config.cache_mib);
@@ -354,6 +358,8 @@ fn settings_of(
         split_bytes: Some(u64::from(config.split_size_mib.get()) << 20),
         shard_rollover: parse_delay(&config.shard_rollover)
             .map_err(|why| invalid(format!("shard-rollover: {why}")))?,
+        erase_within: parse_erase_within(&config.erase_within)
+            .map_err(|why| invalid(format!("erase-within: {why}")))?,
         replace_after: parse_delay(&config.replace_after)
             .map_err(|why| invalid(format!("replace-after: {why}")))?,
         move_rate: u64::from(config.move_rate_mib.get()) << 20,
@@ -383,6 +389,11 @@ fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
         }
         after => Ok(Some(after)),
     }
+}
+
+fn parse_erase_within(text: &str) -> Result<EraseWithin, String> {
+    EraseWithin::new(parse_duration(text)?)
+        .ok_or_else(|| format!("{text} is less than {:?}", EraseWithin::MIN))
 }
 
 fn invalid(error: impl ToString) -> Error {

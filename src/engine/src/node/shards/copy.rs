@@ -30,7 +30,8 @@ use crate::node::{
     },
 };
 
-/// How long the log is not trimmed after a snapshot was sent, so that its receiver can catch up.
+/// How long the log is not trimmed after a snapshot was sent, so that its receiver can catch up. A short `--erase-within`
+/// shortens this. The leader still keeps the log for a follower that makes progress.
 const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
 /// Keeps the log from being trimmed while a snapshot is being sent, and for [`CATCH_UP_TIME`] after that.
@@ -49,8 +50,9 @@ impl TrimGuard {
 impl Drop for TrimGuard {
     fn drop(&mut self) {
         let replica = self.replica.clone();
+        let hold = CATCH_UP_TIME.min(self.node.shared.erase_within.snapshot_hold());
         self.node.shared.tasks.spawn("hold", async move {
-            tokio::time::sleep(CATCH_UP_TIME).await;
+            tokio::time::sleep(hold).await;
             replica.snapshots_in_transfer.fetch_sub(1, Ordering::AcqRel);
         });
     }

@@ -154,7 +154,8 @@ fn cut_limit(state: &PartitionState) -> Option<u64> {
 
 /// How long a cut may wait for a flush before it forces one.
 ///
-/// Usually that is the store's flush delay (30 minutes; none with sled), or half the stream's retention if that is less.
+/// Usually that is the store's flush delay (30 minutes; none with sled). It is less if half the stream's retention is, or if
+/// `--erase-within` is short.
 /// A cut does not wait if a stream may have been discarded. It waits only for `pause` on a full disk, for a deleted table
 /// or a split partition, for the first cut of an encrypted log, and while the cluster has nodes of 0.3 or earlier.
 fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) -> Duration {
@@ -167,14 +168,15 @@ fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) ->
     let is_awaited = node.is_encrypted() && cut_limit(flushed).is_none();
     // An older version that rebuilds a replica needs the sender's floor to be as high as its own.
     let has_older_nodes = node.catalog().format < format::COMPRESSION;
+    let delay = node.items().flush_delay().min(node.shared.erase_within.flush_wait());
     if may_be_discarded {
         Duration::ZERO
     } else if node.shared.log.is_full() || has_older_nodes || may_rest || is_awaited {
         pause
     } else if state.shards.is_empty() {
-        pause.max(node.items().flush_delay())
+        pause.max(delay)
     } else {
-        pause.max(node.items().flush_delay().min(cut.retention / 2))
+        pause.max(delay.min(cut.retention / 2))
     }
 }
 

@@ -11,13 +11,14 @@
 //!
 //! All groups without a stream share their segments, so a few entries of a quiet one can keep gigabytes of the others on
 //! the disk. Such a log is trimmed as soon as it pins old segments, and so is the catalog's, by each node for itself.
+//! It is also trimmed once its changes are old, so that they are erased (`erasure`).
 //!
 //! While the clock of this machine has jumped and may be right (`time`), horizons do not move. Nor do those of streams
 //! while this node cannot tell whether their retention was raised ([`CatalogCheck`]).
 
-use std::{collections::BTreeMap, fmt::Display, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, io, ops::RangeInclusive, sync::atomic::Ordering, time::Duration};
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use tokio::{
     sync::OnceCell,
     time::{Instant, timeout},
@@ -42,7 +43,7 @@ use super::{
     offload::{self, offload},
     reader::time_of,
 };
-use crate::node::{Node, replica::handle::Replica};
+use crate::node::{Node, erasure::holds_data, replica::handle::Replica};
 
 /// Pause between two rounds over all groups.
 const TICK: Duration = Duration::from_secs(1);
@@ -71,6 +72,8 @@ const TRIGGER_GRACE_DIVISOR: u64 = 20;
 const TRIGGER_GRACE_MS_MAX: u64 = TRIM_DELAY_MS_MAX / 2;
 /// The longest time between two checks of a group, milliseconds.
 const CHECK_INTERVAL_MS_MAX: u64 = 300_000;
+/// How soon a check is repeated that has failed. A disk with some bad reads must not make each trim wait for minutes.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a replica rests at most while some of its records are in the archive, milliseconds. Only it can trim them.
 const OFFLOADED_REST_MS_MAX: u64 = TRIM_DELAY_MS_MAX / 4;
 
@@ -90,6 +93,8 @@ fn split_hold(node: &Node, replica: &Replica) -> Option<u64> {
 /// Trims until the node stops.
 pub(crate) async fn run(node: Node) {
     let mut checks = Checks::default();
+    let mut quiet_checks = Checks::default();
+    let quiet_age_ms = node.shared.erase_within.quiet_log_age().as_millis() as u64;
     let mut ahead: BTreeMap<GroupId, LogSamples> = BTreeMap::new();
     let mut followers = Followers::default();
     let mut flushes = Flushes::default();
@@ -101,6 +106,7 @@ pub(crate) async fn run(node: Node) {
         let runs = |group: &GroupId| node.running_replica(*group).is_some();
         ahead.retain(|group, _| runs(group));
         checks.retain(runs);
+        quiet_checks.retain(runs);
         followers.progress.retain(|(group, _), _| runs(group));
         let mut moves = Vec::new();
         for replica in &replicas {
@@ -121,9 +127,14 @@ pub(crate) async fn run(node: Node) {
             match cutoff(node.certain_ms(), retention_ms, offset_ms) {
                 Some(cutoff_ms) => {
                     warned = false;
+                    // Looking for old changes in a quiet log reads that log, so it is done less often.
+                    let quiet_before_ms = quiet_checks
+                        .begin(group, quiet_age_ms)
+                        .then(|| cutoff_ms.saturating_sub(quiet_age_ms.saturating_sub(retention_ms)));
+                    let up_to = seen.max(discarded);
                     moves.push((
                         replica,
-                        Cutoff { before_ms: cutoff_ms, retention_ms, up_to: seen.max(discarded), offloads },
+                        Cutoff { before_ms: cutoff_ms, quiet_before_ms, retention_ms, up_to, offloads },
                     ));
                 }
                 None if !warned => {
@@ -137,9 +148,15 @@ pub(crate) async fn run(node: Node) {
             }
         }
         let check = CatalogCheck::default();
-        let moved = futures::stream::iter(moves)
-            .for_each_concurrent(MOVES_MAX, |(replica, old)| move_horizon(&node, replica, old, &check));
-        moved.await;
+        let attempts = moves.into_iter().map(|(replica, old)| {
+            move_horizon(&node, replica, old, &check).map(|attempt| (replica.group.id(), attempt))
+        });
+        let attempts = futures::stream::iter(attempts.collect::<Vec<_>>()).buffer_unordered(MOVES_MAX);
+        for (group, attempt) in attempts.collect::<Vec<_>>().await {
+            if attempt == Attempt::Failed {
+                checks.retry_soon(group);
+            }
+        }
         cut(&node, &mut followers, &mut flushes).await;
         cut_catalog(&node).await;
     }
@@ -164,7 +181,7 @@ impl CatalogCheck {
     }
 }
 
-/// When each group was last checked, and for which retention.
+/// When each group is checked next, and for which retention it was last checked.
 #[derive(Default)]
 pub(super) struct Checks(BTreeMap<GroupId, (Instant, u64)>);
 
@@ -172,12 +189,21 @@ impl Checks {
     /// Whether a group is to be checked now: its time has come, or its retention has changed. It then counts as checked.
     pub(super) fn begin(&mut self, group: GroupId, retention_ms: u64) -> bool {
         let interval = Duration::from_millis(check_interval_ms(retention_ms));
-        let is_due =
-            self.0.get(&group).is_none_or(|(at, for_ms)| *for_ms != retention_ms || at.elapsed() >= interval);
+        let is_due = self
+            .0
+            .get(&group)
+            .is_none_or(|(next, for_ms)| *for_ms != retention_ms || *next <= Instant::now());
         if is_due {
-            self.0.insert(group, (Instant::now(), retention_ms));
+            self.0.insert(group, (Instant::now() + interval, retention_ms));
         }
         is_due
+    }
+
+    /// Has a check repeated after [`RETRY_DELAY`] at the latest.
+    fn retry_soon(&mut self, group: GroupId) {
+        if let Some((next, _)) = self.0.get_mut(&group) {
+            *next = (*next).min(Instant::now() + RETRY_DELAY);
+        }
     }
 
     pub(super) fn retain(&mut self, keeps: impl Fn(&GroupId) -> bool) {
@@ -310,6 +336,8 @@ fn has_changes(payload: &bytes::Bytes) -> bool {
 struct Cutoff {
     /// Those stamped before this time, ms since 1970.
     before_ms: u64,
+    /// In a log without a stream, changes from before this time are trimmed even if they are few.
+    quiet_before_ms: Option<u64>,
     /// The retention that gave this time, milliseconds.
     retention_ms: u64,
     /// And all up to this index.
@@ -318,18 +346,37 @@ struct Cutoff {
     offloads: bool,
 }
 
+/// How an attempt to move a horizon has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    /// The horizon has moved, or need not move now.
+    Done,
+    /// The log could not be read, or the catalog or the group did not respond in time.
+    Failed,
+}
+
 /// On the leader: proposes the new horizon if there is something to trim.
-async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &CatalogCheck) {
-    let Ok(Some(index)) = timeout(PROPOSAL_TIMEOUT, next_horizon(node, replica, old)).await else { return };
+async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &CatalogCheck) -> Attempt {
+    let index = match timeout(PROPOSAL_TIMEOUT, next_horizon(node, replica, old)).await {
+        Ok(Ok(Some(index))) => index,
+        Ok(Ok(None)) => return Attempt::Done,
+        Ok(Err(error)) => {
+            tracing::warn!(group = replica.group.id().0, %error, "could not find the trim horizon");
+            return Attempt::Failed;
+        }
+        Err(_) => return Attempt::Failed,
+    };
     let has_stream = !replica.state.borrow().shards.is_empty();
     if has_stream && !(check.is_current(node).await && log_retention_ms(node, replica) <= old.retention_ms) {
-        return;
+        return Attempt::Failed;
     }
     // A group without a majority accepts no entry until it has one again: the others do not wait for it.
     let propose = || timeout(PROPOSAL_TIMEOUT, propose_horizon(node, replica, old, index));
     let cut_index = || replica.state.borrow().cut_index();
     let before = cut_index();
-    let _ = propose().await;
+    if propose().await.is_err() {
+        return Attempt::Failed;
+    }
     // A trim stops where the archive's history begins. The entries after that are just as due. If the archive lacks
     // them, they wait for the next check, by which a full log may have room again.
     let is_archived =
@@ -337,22 +384,23 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &Catal
     if old.offloads && before < cut_index() && cut_index() < Some(index) && is_archived() {
         let _ = propose().await;
     }
+    Attempt::Done
 }
 
 /// The last entry that is old enough, and that no reader holds; `None`: the log is cut there already.
-async fn next_horizon(node: &Node, replica: &Replica, old: Cutoff) -> Option<u64> {
+async fn next_horizon(node: &Node, replica: &Replica, old: Cutoff) -> io::Result<Option<u64>> {
     let state = replica.state.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
     let cut = state.cut_index();
     let pins = pins_needlessly(&log, replica, &state);
-    let find = move || horizon(&log, group, &state, old, pins);
-    let warn =
-        |error: &dyn Display| tracing::warn!(group = group.0, %error, "could not find the trim horizon");
-    let found = node.shared.environment.blocking(find).await.inspect_err(|error| warn(error)).ok()?;
-    let found = found.inspect_err(|error| warn(error)).ok()?;
+    let find = move || match horizon(&log, group, &state, old, pins)? {
+        Some(index) => Ok(Some(index)),
+        None => quiet_horizon(&log, group, &state, old),
+    };
+    let found = node.shared.environment.blocking(find).await?.map_err(io::Error::other)?;
     let found = HOLDS.iter().map(|hold| hold(node, replica)).fold(found, Ord::min);
     // An unchanged horizon would add a useless entry at every check.
-    found.filter(|index| Some(*index) > cut)
+    Ok(found.filter(|index| Some(*index) > cut))
 }
 
 async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64) {
@@ -442,22 +490,39 @@ fn horizon(
     let rollovers = state.shards.iter().flat_map(|shard| &shard.rollovers).map(|rollover| rollover.index);
     let ends = state.shards.iter().filter_map(|shard| shard.closed).chain(rollovers);
     let closed = ends.filter(|closed| (first..=last).contains(closed)).max();
-    let needed = last_change(log, group, first, last)?.max(closed);
+    let needed = last_entry(log, group, first..=last, has_changes)?.max(closed);
     Ok(needed.or(Some(last).filter(|_| count > OTHER_ENTRIES_MAX)))
 }
 
-/// The last entry with changes in `first..=last`; gives up after [`OTHER_ENTRIES_MAX`] entries without any.
-fn last_change(
+/// The last old entry with data in a log without a stream. A trim itself holds none, so a quiet log comes to rest.
+fn quiet_horizon(
     log: &Log,
     group: GroupId,
-    first: u64,
-    last: u64,
+    state: &PartitionState,
+    old: Cutoff,
 ) -> Result<Option<u64>, watertable_log::Error> {
+    let first = first_retained(log, group, state);
+    let applied = state.applied.filter(|applied| state.shards.is_empty() && first <= applied.index);
+    let Some((applied, before_ms)) = applied.zip(old.quiet_before_ms) else { return Ok(None) };
+    match last_before(first, applied.index, before_ms, |index| time_of(log, group, index))? {
+        Some(last) => last_entry(log, group, first..=last, |payload| holds_data(group, payload)),
+        None => Ok(None),
+    }
+}
+
+/// The last wanted entry of a range; gives up after [`OTHER_ENTRIES_MAX`] other entries.
+fn last_entry(
+    log: &Log,
+    group: GroupId,
+    indexes: RangeInclusive<u64>,
+    is_wanted: impl Fn(&bytes::Bytes) -> bool,
+) -> Result<Option<u64>, watertable_log::Error> {
+    let (first, last) = indexes.into_inner();
     let mut end = last + 1;
     while end > first && last + 1 - end < OTHER_ENTRIES_MAX {
         let from = end.saturating_sub(ENTRIES_PER_READ).max(first);
         let entries = log.read(group, from, end, usize::MAX)?;
-        let found = entries.into_iter().rev().find(|(_, payload)| has_changes(payload));
+        let found = entries.into_iter().rev().find(|(_, payload)| is_wanted(payload));
         if let Some((at, _)) = found {
             return Ok(Some(at.index));
         }
@@ -500,6 +565,7 @@ async fn cut(node: &Node, followers: &mut Followers, flushes: &mut Flushes) {
         match node.shared.log.term_of(group, index) {
             Ok(Some(term)) => {
                 replica.group.set_floor(Position::new(term, index)).await;
+                tracing::debug!(group = group.0, index, "cut the log");
             }
             Ok(None) => {}
             Err(error) => tracing::warn!(group = group.0, %error, "could not trim the log"),
@@ -582,13 +648,53 @@ mod tests {
                     &log,
                     GROUP,
                     &state,
-                    Cutoff { before_ms, retention_ms: 0, up_to: None, offloads: false },
+                    Cutoff {
+                        before_ms,
+                        quiet_before_ms: None,
+                        retention_ms: 0,
+                        up_to: None,
+                        offloads: false,
+                    },
                     pins,
                 )
                 .expect("it is read")
             })
         };
         assert_eq!((horizons(false), horizons(true)), ([None; 3], [None, Some(0), Some(2)]));
+    }
+
+    #[test]
+    fn the_old_changes_of_a_quiet_log_are_trimmed_once() {
+        use watertable_log::{MemoryFiles, Options, Writing};
+        let options = Options { writing: Writing::Inline, ..Options::default() };
+        let log = Log::open(std::sync::Arc::new(MemoryFiles::new()), "/log", options).expect("it opens");
+        let changes = |now_ms| entry::Encoder::new(1, now_ms).finish();
+        let trim =
+            entry::encode_control(1, 300, &Control::Trim { index: 1, changes_end: None, before_ms: None });
+        let entries = [changes(100), changes(200), trim];
+        log.append(GROUP, (0..).map(|index| Position::new(1, index)).zip(entries).collect(), Box::new(drop));
+        let found = |trimmed, quiet_before_ms| {
+            let state =
+                PartitionState { applied: Some(Position::new(1, 2)), trimmed, ..PartitionState::default() };
+            let old =
+                Cutoff { before_ms: 999, quiet_before_ms, retention_ms: 0, up_to: None, offloads: false };
+            quiet_horizon(&log, GROUP, &state, old).expect("it is read")
+        };
+        let before = [None, Some(100), Some(101), Some(999)];
+        assert_eq!(before.map(|before_ms| found(None, before_ms)), [None, None, Some(0), Some(1)]);
+        assert_eq!(found(Some(1), Some(999)), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_check_is_repeated_long_before_the_next_is_due() {
+        let mut checks = Checks::default();
+        assert!(checks.begin(GROUP, RETENTION_MS));
+        checks.retry_soon(GROUP);
+        assert!(!checks.begin(GROUP, RETENTION_MS));
+        tokio::time::advance(RETRY_DELAY).await;
+        assert!(checks.begin(GROUP, RETENTION_MS));
+        tokio::time::advance(RETRY_DELAY).await;
+        assert!(!checks.begin(GROUP, RETENTION_MS));
     }
 
     #[tokio::test(start_paused = true)]
