@@ -25,6 +25,12 @@ impl Lag {
     /// That of a reader that has finished the shard.
     pub(crate) const NONE: Self = Self { age_ms: Some(0), has_gap: false };
 
+    /// What can be said if the reader's current position could not be loaded, so that an older one was measured. The reader
+    /// may have passed the trimmed records since, so a gap is no finding. The lag is then unknown.
+    pub(crate) fn unless_outdated(self, is_outdated: bool) -> Self {
+        if is_outdated && self.has_gap { Self::default() } else { self }
+    }
+
     /// Measures the lag of a reader at a cursor; `None`: at the trim horizon.
     pub(crate) async fn measure(node: &Node, table: &Table, shard: ShardKey, cursor: Option<Cursor>) -> Self {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };

@@ -218,16 +218,23 @@ impl Feeds {
         Ok((checkpoint, position))
     }
 
-    /// Returns the consumer with its current positions, from the logs of its partitions.
-    pub(crate) async fn with_positions(&self, key: &ConsumerKey, mut consumer: Consumer) -> Consumer {
+    /// Returns the consumer with its current positions, from the logs of its partitions. Also returns the shards whose
+    /// partitions did not respond. They keep the catalog's older positions.
+    pub(crate) async fn with_positions(
+        &self,
+        key: &ConsumerKey,
+        mut consumer: Consumer,
+    ) -> (Consumer, BTreeSet<ShardKey>) {
         let open = consumer.shards.iter_mut().filter(|(_, assigned)| !assigned.position.is_done());
-        join_all(open.map(async |(shard, assigned)| {
-            if let Ok((_, position)) = self.find_position(key, *shard, assigned).await {
-                assigned.position = position;
-            }
-        }))
-        .await;
-        consumer
+        let outdated = join_all(open.map(async |(shard, assigned)| {
+            let Ok((_, position)) = self.find_position(key, *shard, assigned).await else {
+                return Some(*shard);
+            };
+            assigned.position = position;
+            None
+        }));
+        let outdated = outdated.await.into_iter().flatten().collect();
+        (consumer, outdated)
     }
 
     /// Deletes the stored progress of readers that no longer exist from the partitions led here.

@@ -111,19 +111,29 @@ pub struct TriggerDefinition {
 
 impl Feeds {
     /// Returns the trigger with its current progress, as its partitions know it.
-    pub(crate) async fn with_progress(&self, mut trigger: Trigger) -> Trigger {
+    pub(crate) async fn with_progress(&self, trigger: Trigger) -> Trigger {
+        self.load_progress(trigger).await.0
+    }
+
+    /// Like [`with_progress`](Self::with_progress). Also returns the shards whose partitions did not respond. They keep the
+    /// catalog's older progress.
+    pub(crate) async fn load_progress(&self, mut trigger: Trigger) -> (Trigger, BTreeSet<ShardKey>) {
+        let mut outdated = BTreeSet::new();
         let catalog = self.node.catalog();
         let shards: Vec<ShardKey> = match catalog.tables.get(&trigger.table) {
             Some(table) if self.node.logs_store_checkpoints() => {
                 trigger.streams.shards(table).filter(|shard| !trigger.is_done(*shard)).collect()
             }
-            Some(_) | None => return trigger,
+            Some(_) | None => return (trigger, outdated),
         };
         let (id, catalog) = (trigger.id, &catalog);
         let requests = shards.into_iter().map(|shard| async move {
             (shard, self.node.load_trigger_checkpoint(shard.group, trigger_reader(catalog, id, shard)).await)
         });
         for (shard, checkpoint) in futures::future::join_all(requests).await {
+            if checkpoint.is_err() {
+                outdated.insert(shard);
+            }
             let Ok(Some(checkpoint)) = checkpoint else { continue };
             let Some(progress) = decode_position::<ShardProgress>(&checkpoint) else { continue };
             let known = trigger.shards.entry(shard).or_default();
@@ -131,7 +141,7 @@ impl Feeds {
                 known.update(progress);
             }
         }
-        trigger
+        (trigger, outdated)
     }
 
     /// A trigger with all changes acknowledged before the call, but without its current progress.

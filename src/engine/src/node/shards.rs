@@ -314,11 +314,15 @@ impl Node {
         shard: ShardId,
         start: Start,
     ) -> Result<Option<Cursor>, Error> {
-        let cursor = self.locate(arn, ShardRef::Listed(shard), start).await?;
+        let has_position = !matches!(start, Start::Latest | Start::Timestamp(_));
+        let cursor = match self.locate(arn, ShardRef::Listed(shard), start).await {
+            // The partition has trimmed the whole shard, and the catalog does not know that yet.
+            Err(Error::Trimmed) if !has_position => return Ok(Some(Cursor::END)),
+            cursor => cursor?,
+        };
         let resolved = self.find_stream(&self.catalog(), arn)?;
         let end = resolved.span(ShardRef::Listed(shard))?.end().filter(|_| resolved.is_split(shard.group));
-        let is_past_end =
-            matches!(start, Start::Latest | Start::Timestamp(_)) && end.is_some() && cursor >= end;
+        let is_past_end = !has_position && end.is_some() && cursor >= end;
         Ok(if is_past_end { Some(Cursor::END) } else { cursor })
     }
 

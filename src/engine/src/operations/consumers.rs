@@ -157,10 +157,14 @@ async fn describe(
 ) -> Option<ConsumerDescription> {
     let (id, name) = key;
     let table = catalog.tables.get(id)?;
-    let consumer = &caller.feeds().with_positions(key, consumer.clone()).await;
+    let (consumer, outdated) = &caller.feeds().with_positions(key, consumer.clone()).await;
     let shards = consumer.all_shards(table);
-    let shards =
-        join_all(shards.iter().map(|(shard, it)| describe_shard(caller, catalog, table, *shard, it))).await;
+    let shards = join_all(shards.iter().map(async |(shard, assigned)| {
+        let mut described = describe_shard(caller, catalog, table, *shard, assigned).await;
+        described.lag = described.lag.unless_outdated(outdated.contains(shard));
+        described
+    }));
+    let shards = shards.await;
     let owned = |member: &u64| consumer.shards.values().filter(|it| it.owner == Some(*member)).count();
     let members = consumer.members.iter().map(|(id, member)| MemberDescription {
         id: *id,

@@ -280,7 +280,11 @@ pub async fn changes_of_item(
         }
         let (shard, start) =
             (ShardRef::Partition(group), after.map_or(Start::Timestamp(time_ms.start), Start::After));
-        let mut cursor = caller.node().locate(&stream, shard, start).await?;
+        let mut cursor = match caller.node().locate(&stream, shard, start).await {
+            // A time before the trim horizon is no error, even if the whole shard is trimmed.
+            Err(Error::Trimmed) if after.is_none() => continue,
+            cursor => cursor?,
+        };
         loop {
             let page =
                 caller.node().records(&stream, shard, PageRequest::at_once(cursor, RECORDS_MAX)).await?;

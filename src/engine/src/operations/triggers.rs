@@ -140,15 +140,19 @@ pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<StreamArn> 
 }
 
 async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
-    let trigger = caller.feeds().with_progress(trigger).await;
+    let (trigger, outdated) = caller.feeds().load_progress(trigger).await;
     let catalog = caller.node().catalog();
     let arn = source(&catalog, &trigger);
     let is_only = trigger.streams == Streams::Only(trigger.streams.first_ms());
     let table = catalog.tables.get(&trigger.table);
     let shards =
         table.into_iter().flat_map(|table| trigger.streams.shards(table).map(move |shard| (table, shard)));
-    let shards =
-        join_all(shards.map(|(table, shard)| describe_shard(caller, &catalog, table, &trigger, shard))).await;
+    let shards = join_all(shards.map(async |(table, shard)| {
+        let mut described = describe_shard(caller, &catalog, table, &trigger, shard).await;
+        described.lag = described.lag.unless_outdated(outdated.contains(&shard));
+        described
+    }));
+    let shards = shards.await;
     let has_gap = shards.iter().any(|shard| shard.lag.has_gap);
     TriggerDescription {
         table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),

@@ -83,10 +83,11 @@ async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Meas
         return last;
     }
     let last_ms = last.map_or(0, |last| last.age_ms_at(at_ms));
-    let trigger = &feeds.with_progress(trigger.clone()).await;
+    let (trigger, outdated) = &feeds.load_progress(trigger.clone()).await;
     let shards: Vec<_> = trigger.streams.shards(table).collect();
     let lags = stream::iter(shards).map(|shard| async move {
-        Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard)).await
+        let lag = Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard)).await;
+        lag.unless_outdated(outdated.contains(&shard))
     });
     let lags: Vec<Lag> = lags.buffer_unordered(LOOKUPS_MAX).collect().await;
     let age_ms =

@@ -9,7 +9,7 @@ use watertable_core::{
         id::{GroupId, Position},
     },
     partition::{
-        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits,
+        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits, ShardState,
         entry::{self, Body, Entry},
     },
     stream::{Cursor, Start, last_before},
@@ -241,13 +241,19 @@ impl Node {
         Ok(page)
     }
 
-    /// Where the changes end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown, or the
-    /// partition has no shards.
+    /// Where the records end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown, or the
+    /// partition never had a shard.
+    ///
+    /// Changes outside of shards do not count. Otherwise a reader with the last record of a stream that was turned off
+    /// would be told of a gap.
     pub(crate) async fn changes_end(&self, replica: &Replica, index: u64) -> Option<Offset> {
-        let state = Some(replica.state.borrow().clone()).filter(|state| !state.shards.is_empty())?;
+        let state = Some(replica.state.borrow().clone()).filter(|state| state.newest_stream_ms > 0)?;
         let (log, group) = (self.shared.log.clone(), replica.group.id());
         let search = move || {
-            for index in (state.trimmed.map_or(0, |trimmed| trimmed + 1)..=index).rev() {
+            let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
+            let trimmed_of =
+                |shard: &ShardState| first.max(shard.opened)..=index.min(shard.closed.unwrap_or(index));
+            for index in state.shards.iter().flat_map(trimmed_of).rev() {
                 let (_, payload) = log.read(group, index, index + 1, 1).ok()?.pop()?;
                 if let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(payload)
                     && let ordinal @ 1.. = u32::try_from(changes.count()).ok()?
