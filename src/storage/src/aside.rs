@@ -48,6 +48,16 @@ impl Reads {
         reads
     }
 
+    /// For data that are never on a disk. It does not look at the machine, which would make a simulation depend on that.
+    pub(crate) fn from_memory() -> Self {
+        Self {
+            memory_bytes: u64::MAX,
+            is_large: AtomicBool::new(false),
+            cold_reads: AtomicU32::new(0),
+            blocks_read: || 0,
+        }
+    }
+
     /// Notes the present size of the data.
     pub(crate) fn measured(&self, size_bytes: u64) {
         self.is_large.store(size_bytes > self.memory_bytes / 2, Ordering::Relaxed);

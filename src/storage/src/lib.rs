@@ -24,8 +24,8 @@
 //!
 //! # The parts
 //! `items` is the interface. `store` implements it once, on `disk`, which every engine gives: `fjall` and `redb` (with
-//! `rounds` and `recent` before them), `sled`, and `memory` (for simulation: no threads, deterministic, and `crash` makes it
-//! forget what was not flushed). `keys` defines the layout of keys, `open` that of the directory. `catalog` is the control
+//! `rounds` and `recent` before them), `sled`, and `memory` (for tests and for nodes without a disk). `simulated` puts
+//! `rounds`, without its thread, above tables in memory that have faults. `keys` defines the layout of keys, `open` that of the directory. `catalog` is the control
 //! plane's small store. `contract` and `store_test` test that all engines behave the same.
 //!
 //! What an engine needs beyond its library is in its folder. That of `fjall` keeps its work from holding up clients:
@@ -67,6 +67,7 @@ mod recent;
 mod redb;
 mod rounds;
 mod scratch;
+mod simulated;
 mod sled;
 mod space;
 mod store;
@@ -91,3 +92,4 @@ pub use items::{Items, ItemsView, Reclaimed, Trouble};
 pub use memory::MemoryItems;
 pub use open::{Opened, keep_condemned, open};
 pub use scratch::SpillingScratch;
+pub use simulated::{ItemsFault, SimulatedItems};

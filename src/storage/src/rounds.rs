@@ -6,6 +6,8 @@
 //! a round or none. A crash loses what was in memory: the store is then as of the last round, which is a prefix of the
 //! commits, and the log replays the rest.
 
+mod driver;
+
 use std::cell::Cell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::JoinHandle;
@@ -14,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use watertable_core::partition::Visit;
 
+pub(super) use self::driver::Driver;
 use super::{
     Error, Reclaimed, Trouble,
     aside::{Reads, aside},
@@ -26,8 +29,6 @@ use super::{
 /// This much collects before it is written to tables. As much again may collect meanwhile. Beyond that commits are slowed
 /// down, and at twice as much they wait.
 const COLLECTED_BYTES: usize = 64 * 1024 * 1024 / SCALE;
-/// With this much collected, the store is behind: a large commit is delayed for about a second.
-const BEHIND_BYTES: usize = COLLECTED_BYTES * 3 / 2;
 /// A commit that takes all the room that is left is delayed for this long, and others in proportion.
 const DELAY_MAX: Duration = Duration::from_millis(32_000 / SCALE as u64);
 /// Shorter delays are left out.
@@ -93,12 +94,22 @@ pub(super) trait TablesView: Send + Sync {
 /// An open engine. Dropping it stores what is in memory.
 pub(super) struct Rounds<T: Tables> {
     shared: Arc<Shared<T>>,
-    writer: Option<JoinHandle<()>>,
-    lock: Arc<DirectoryLock>,
+    writer: Writer<T>,
+    /// Absent if the tables have no directory.
+    lock: Option<Arc<DirectoryLock>>,
+}
+
+/// What does the rounds.
+enum Writer<T> {
+    /// A thread; absent once it was joined.
+    Thread(Option<JoinHandle<()>>),
+    Driver(Driver<T>),
 }
 
 struct Shared<T> {
     tables: T,
+    /// [`COLLECTED_BYTES`], except in the simulator.
+    round_bytes: usize,
     recent: RwLock<Recent>,
     reads: Reads,
     progress: Mutex<Progress>,
@@ -127,18 +138,20 @@ struct Progress {
 impl<T: Tables> Rounds<T> {
     /// Starts the thread that writes.
     pub(crate) fn new(tables: T, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
-        let shared = Arc::new(Shared {
-            reads: Reads::new(tables.size_bytes()),
-            tables,
-            recent: RwLock::default(),
-            progress: Mutex::default(),
-            changed: Condvar::new(),
-        });
+        let reads = Reads::new(tables.size_bytes());
+        let shared = Shared::new(tables, reads, COLLECTED_BYTES);
         let writing = shared.clone();
         let thread = std::thread::Builder::new().name("items-writer".to_owned());
         let writer = thread.spawn(move || writing.run());
         let writer = writer.map_err(|source| Error::Io { doing: "start its thread", source })?;
-        Ok(Self { shared, writer: Some(writer), lock })
+        Ok(Self { shared, writer: Writer::Thread(Some(writer)), lock: Some(lock) })
+    }
+
+    fn driver(&self) -> Option<&Driver<T>> {
+        match &self.writer {
+            Writer::Driver(driver) => Some(driver),
+            Writer::Thread(_) => None,
+        }
     }
 }
 
@@ -159,7 +172,8 @@ impl<T: Tables> Disk for Rounds<T> {
             recent.add(writes);
             (before, recent.waiting_bytes())
         };
-        if waiting < COLLECTED_BYTES {
+        self.driver().inspect(|driver| driver.on_write());
+        if waiting < self.shared.round_bytes {
             return Ok(());
         }
         let mut progress = self.shared.progress();
@@ -168,7 +182,7 @@ impl<T: Tables> Disk for Rounds<T> {
             self.shared.changed.notify_all();
         }
         let (begun, delay) = (progress.begun, delay(waiting - before, waiting));
-        if delay < DELAY_MIN {
+        if delay < DELAY_MIN || self.driver().is_some() {
             return Ok(());
         }
         let wait = |progress: &mut Progress| progress.begun == begun && progress.failed.is_none();
@@ -181,15 +195,21 @@ impl<T: Tables> Disk for Rounds<T> {
 
     fn write_at_once(&self, writes: Writes) -> Result<(), Error> {
         self.shared.recent_mut().add(writes);
+        self.driver().inspect(|driver| driver.on_write());
         Ok(())
     }
 
+    /// With so much collected, a large commit is delayed for about a second.
     fn is_behind(&self) -> bool {
-        self.shared.recent().waiting_bytes() >= BEHIND_BYTES
+        self.shared.recent().waiting_bytes() >= self.shared.round_bytes * 3 / 2
     }
 
     fn flush_step(&self) -> Option<u64> {
-        self.shared.tables.step()
+        self.driver().map_or_else(|| self.shared.tables.step(), Driver::step)
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.lock.is_none()
     }
 
     fn is_cold(&self) -> bool {
@@ -235,6 +255,13 @@ impl<T: Tables> Disk for Rounds<T> {
         self.shared.changed.notify_all();
         let failures = progress.failures;
         let wait = |progress: &mut Progress| progress.ended < needed && progress.failures == failures;
+        while let Some(driver) = self.driver()
+            && wait(&mut progress)
+        {
+            drop(progress);
+            driver.advance();
+            progress = self.shared.progress();
+        }
         let mut progress =
             self.shared.changed.wait_while(progress, wait).unwrap_or_else(PoisonError::into_inner);
         if progress.ended >= needed {
@@ -273,7 +300,8 @@ impl<T: Tables> Drop for Rounds<T> {
     fn drop(&mut self) {
         self.shared.progress().stopping = true;
         self.shared.changed.notify_all();
-        if let Some(writer) = self.writer.take()
+        if let Writer::Thread(writer) = &mut self.writer
+            && let Some(writer) = writer.take()
             && writer.join().is_err()
         {
             tracing::error!("the thread that writes items panicked: the next start replays the log");
@@ -297,6 +325,17 @@ impl Progress {
 }
 
 impl<T: Tables> Shared<T> {
+    fn new(tables: T, reads: Reads, round_bytes: usize) -> Arc<Self> {
+        Arc::new(Self {
+            tables,
+            round_bytes,
+            reads,
+            recent: RwLock::default(),
+            progress: Mutex::default(),
+            changed: Condvar::new(),
+        })
+    }
+
     fn recent(&self) -> RwLockReadGuard<'_, Recent> {
         self.recent.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -312,29 +351,11 @@ impl<T: Tables> Shared<T> {
     fn run(&self) {
         loop {
             let stopping = self.merge_until_asked();
-            let written = self.write_out();
-            let refused = written.is_err();
-            let mut progress = self.progress();
-            progress.trouble = written.as_ref().err().and_then(Trouble::of);
-            match written {
-                Ok(()) => {
-                    self.reads.measured(self.tables.size_bytes());
-                    progress.ended = progress.begun;
-                    progress.failed = None;
-                }
-                Err(error) => {
-                    tracing::error!(%error, "could not write items to disk; they stay in memory");
-                    progress.failed = Some(error);
-                    progress.failures += 1;
-                    progress.asked += 1;
-                }
-            }
-            drop(progress);
-            self.changed.notify_all();
+            let is_stored = self.end_round(self.begin_round());
             if stopping {
                 return;
             }
-            if refused {
+            if !is_stored {
                 std::thread::sleep(REFUSED_PAUSE);
             }
         }
@@ -351,11 +372,15 @@ impl<T: Tables> Shared<T> {
             }
             progress.merging = false;
             drop(progress);
-            let unmerged = self.recent().unmerged();
-            if let Some(unmerged) = unmerged {
-                let merged = unmerged.merged();
-                self.recent_mut().replace(&unmerged, &merged);
-            }
+            self.merge();
+        }
+    }
+
+    fn merge(&self) {
+        let unmerged = self.recent().unmerged();
+        if let Some(unmerged) = unmerged {
+            let merged = unmerged.merged();
+            self.recent_mut().replace(&unmerged, &merged);
         }
     }
 
@@ -366,13 +391,13 @@ impl<T: Tables> Shared<T> {
         seen.set((waiting, times));
         match self.progress().stopping {
             true => Urgency::Stopping,
-            false if times < QUIET_TIMES && waiting < COLLECTED_BYTES * 3 / 4 => Urgency::Low,
+            false if times < QUIET_TIMES && waiting < self.round_bytes * 3 / 4 => Urgency::Low,
             false => Urgency::High,
         }
     }
 
-    /// One round: stores what is in memory.
-    fn write_out(&self) -> Result<(), Error> {
+    /// Takes what is in memory for a round.
+    fn begin_round(&self) -> Runs {
         let runs = {
             let mut recent = self.recent_mut();
             let runs = recent.leave();
@@ -382,6 +407,34 @@ impl<T: Tables> Shared<T> {
             runs
         };
         self.changed.notify_all();
+        runs
+    }
+
+    /// Stores a round, and tells those who wait for it. Returns whether that worked; if not, another round is asked for.
+    fn end_round(&self, runs: Runs) -> bool {
+        let written = self.write_out(runs);
+        let is_stored = written.is_ok();
+        let mut progress = self.progress();
+        progress.trouble = written.as_ref().err().and_then(Trouble::of);
+        match written {
+            Ok(()) => {
+                self.reads.measured(self.tables.size_bytes());
+                progress.ended = progress.begun;
+                progress.failed = None;
+            }
+            Err(error) => {
+                tracing::error!(%error, "could not write items to disk; they stay in memory");
+                progress.failed = Some(error);
+                progress.failures += 1;
+                progress.asked += 1;
+            }
+        }
+        drop(progress);
+        self.changed.notify_all();
+        is_stored
+    }
+
+    fn write_out(&self, runs: Runs) -> Result<(), Error> {
         let seen = Cell::new((0, 0));
         let written = self.tables.store(&runs, &|| self.urgency(&seen));
         let mut recent = self.recent_mut();
@@ -404,7 +457,7 @@ struct RoundsView<T: Tables> {
     tables: T::View,
     /// A view may outlive the store it came from, so it keeps the store open and locked.
     shared: Arc<Shared<T>>,
-    _lock: Arc<DirectoryLock>,
+    _lock: Option<Arc<DirectoryLock>>,
 }
 
 impl<T: Tables> DiskView for RoundsView<T> {
