@@ -7,16 +7,20 @@ mod bookkeeper;
 mod dynamodb;
 mod function;
 mod indexer;
+mod inspector;
+mod iterators;
 mod judge;
 mod laggard;
 mod many;
 mod member;
 mod operator;
 mod prober;
+mod progress;
 mod reader;
 mod resumer;
 mod retainer;
 mod sdk;
+mod session;
 mod sessions;
 pub mod stage;
 mod subscriber;
@@ -50,6 +54,11 @@ struct Cast {
 }
 
 impl Cast {
+    /// For work beside an actor's own, which notes nothing under a number or a table.
+    fn aside(shared: &Shared, seed: u64, purpose: &str) -> Self {
+        Self { shared: shared.clone(), number: u32::MAX, table: 0, random: Random::new(seed, purpose), seed }
+    }
+
     /// Whether the actor should go on.
     fn goes_on(&self) -> bool {
         self.shared.stage() == Stage::Acting
@@ -66,6 +75,16 @@ impl Cast {
         tokio::time::sleep(left.min(PIECE)).await;
     }
 
+    /// Like [`pause`](Self::pause) while there are faults. After them, it pauses as a reader that polls for the last records.
+    async fn pause_or_poll(&mut self, most_ms: u64) {
+        const POLL: Duration = Duration::from_millis(300);
+        if self.goes_on() {
+            self.pause(most_ms).await;
+        } else {
+            tokio::time::sleep(self.shared.plan().scaled(POLL)).await;
+        }
+    }
+
     /// Pauses as a program that was stopped: mostly for a moment, sometimes for nearly `most_ms`.
     async fn stay_away(&mut self, most_ms: u64) {
         let most_ms = most_ms / *self.random.pick(&[1, 4, 16, 256]);
@@ -73,9 +92,9 @@ impl Cast {
     }
 }
 
-/// Runs an actor until the faults are over. Functions and members of consumers go on until the run is over.
+/// Runs an actor until the faults are over. Those that follow streams go on until the run is over.
 pub async fn play(shared: Shared, number: usize, actor: Actor) {
-    let _active = (!actor.role.lasts()).then(|| shared.active());
+    let active = shared.active();
     shared.reached(Stage::Acting).await;
     let cast = Cast {
         shared: shared.clone(),
@@ -88,12 +107,19 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
         Role::Writer { pace_ms, operations, pad_bytes, habit } => {
             writer::write(cast, pace_ms, operations, pad_bytes, habit).await;
         }
-        Role::Reader { pace_ms } => reader::read(cast, pace_ms).await,
-        Role::Subscriber { pace_ms, stays } => subscriber::follow(cast, pace_ms, stays).await,
-        Role::Resumer { pace_ms, absence_ms } => resumer::follow(cast, pace_ms, absence_ms).await,
+        Role::Burster { pace_ms } => writer::write_in_bursts(cast, pace_ms).await,
+        Role::Reader { pace_ms } => reader::read(cast, active, pace_ms).await,
+        Role::Subscriber { pace_ms, stays } => {
+            subscriber::follow(cast, active, subscriber::Habits { pace_ms, stays }).await;
+        }
+        Role::Resumer { pace_ms, absence_ms } => resumer::follow(cast, active, pace_ms, absence_ms).await,
         Role::Laggard { pace_ms } => laggard::lag(cast, pace_ms).await,
-        Role::Function(plan) => function::serve(cast, plan).await,
+        Role::Function(plan) => {
+            drop(active);
+            function::serve(cast, plan).await;
+        }
         Role::Member { consumer, credit, pace_ms, absence_ms } => {
+            drop(active);
             member::consume(cast, consumer, member::Habits { credit, pace_ms, absence_ms }).await;
         }
         Role::Sdk { pace_ms, operations, timeout_ms, attempts, habit } => {

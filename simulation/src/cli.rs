@@ -2,6 +2,7 @@
 
 mod costs;
 mod demo;
+mod kill_rates;
 mod meta;
 mod mutants;
 mod mutants_report;
@@ -28,7 +29,8 @@ use crate::{
     plan::{Plan, Scenario},
     runner::{
         child::{Work, scenario_name},
-        corpus, pool, process,
+        corpus, killers, pool, process,
+        scratch::Workspace,
     },
     trace::UNHEARD,
 };
@@ -136,11 +138,11 @@ enum Output {
     Json,
 }
 
-/// A seed, a file with a plan, or a plan of the corpus.
+/// A seed, a file with a plan, or a stored plan.
 #[derive(Debug, Args)]
 struct Target {
-    /// A seed, a file with a plan, or `corpus:N` for line N of the corpus.
-    #[arg(value_name = "SEED|FILE|corpus:N")]
+    /// A seed, a file with a plan, `corpus:N` for line N of the corpus, or `killer:NAME` for the plan that catches a mutant.
+    #[arg(value_name = "SEED|FILE|corpus:N|killer:NAME")]
     target: String,
     /// What the seed is run as [default: short]; a plan knows it.
     #[arg(long)]
@@ -149,6 +151,8 @@ struct Target {
 
 /// The prefix of targets that are lines of the corpus.
 const CORPUS: &str = "corpus:";
+/// The prefix of targets that are the recorded plans of mutants.
+const KILLER: &str = "killer:";
 
 impl Target {
     fn plan(&self) -> anyhow::Result<Plan> {
@@ -156,6 +160,10 @@ impl Target {
             return Ok(Plan::from_seed(seed, self.scenario.unwrap_or(Scenario::Short)));
         }
         anyhow::ensure!(self.scenario.is_none(), "--scenario is for seeds: a plan knows its own");
+        if let Some(mutant) = self.target.strip_prefix(KILLER) {
+            let killer = killers::read(&Workspace::here()?.root)?.remove(mutant);
+            return Ok(killer.with_context(|| format!("{} has no plan for `{mutant}`", killers::FILE))?.plan);
+        }
         match self.target.strip_prefix(CORPUS) {
             Some(line) => corpus::plan(line.parse().with_context(|| format!("`{line}` is not a line"))?),
             None => process::plan_from_file(&self.target),
@@ -165,8 +173,8 @@ impl Target {
 
 /// One run of many.
 enum Job {
-    /// A line of the corpus, with its plan.
-    Known(usize, Box<Plan>),
+    /// A stored plan, with its name as a target.
+    Known(String, Box<Plan>),
     /// A seed and its scenario.
     Seed(u64, Scenario),
 }
@@ -175,14 +183,13 @@ impl Job {
     /// All lines of the corpus.
     fn corpus() -> anyhow::Result<Vec<Self>> {
         let lines = corpus::entries()?.into_iter().enumerate();
-        Ok(lines.map(|(at, entry)| Self::Known(at + 1, entry.plan.into())).collect())
+        Ok(lines.map(|(at, entry)| Self::Known(format!("{CORPUS}{}", at + 1), entry.plan.into())).collect())
     }
 
     /// The job that has this [name](Self::name).
     fn named(name: &str) -> anyhow::Result<Self> {
         if let Some(line) = name.strip_prefix(CORPUS) {
-            let line = line.parse()?;
-            return Ok(Self::Known(line, corpus::plan(line)?.into()));
+            return Ok(Self::Known(name.to_owned(), corpus::plan(line.parse()?)?.into()));
         }
         let (scenario, seed) =
             name.split_once(' ').context("it is neither `SCENARIO SEED` nor `corpus:N`")?;
@@ -196,6 +203,13 @@ impl Job {
         }
     }
 
+    fn into_plan(self) -> Plan {
+        match self {
+            Self::Known(_, plan) => *plan,
+            Self::Seed(seed, scenario) => Plan::from_seed(seed, scenario),
+        }
+    }
+
     fn scenario(&self) -> Scenario {
         match self {
             Self::Known(_, plan) => plan.scenario,
@@ -206,7 +220,7 @@ impl Job {
     /// The name in reports.
     fn name(&self) -> String {
         match self {
-            Self::Known(line, _) => format!("{CORPUS}{line}"),
+            Self::Known(name, _) => name.clone(),
             Self::Seed(seed, scenario) => format!("{} {seed}", scenario_name(*scenario)),
         }
     }
@@ -235,9 +249,9 @@ fn replay_seed(seed: u64, scenario: Scenario) -> String {
     format!("{} replay {seed} --scenario {}", program(), scenario_name(scenario))
 }
 
-/// The command that replays this line of the corpus.
-fn replay_corpus(line: usize) -> String {
-    format!("{} replay {CORPUS}{line}", program())
+/// The command that replays the stored plan with this name.
+fn replay_known(name: &str) -> String {
+    format!("{} replay {name}", program())
 }
 
 /// The command that replays this plan file.

@@ -2,20 +2,25 @@
 //! it came about.
 
 mod archive;
+mod losses;
 mod resolved;
 mod retention;
 pub mod show;
 mod streams;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use watertable_client::{Record, SequenceNumber, StreamViewType};
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Number};
 
 pub use self::{
     archive::{Archived, Content, Recovery, Restored, Timed},
+    losses::{Loss, Notice, ShardName, StoredPosition},
     resolved::{Audit, Audited},
-    retention::{Period, RetentionChange},
+    retention::{Period, RetentionChange, Trimming},
     streams::{LagReport, Lifetime, Listing, Position, Session, SessionEvent},
 };
 
@@ -189,6 +194,30 @@ pub enum Began {
     After(SequenceNumber),
 }
 
+/// How a reader has asked for records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Grpc,
+    /// `GetRecords`, as AWS's SDKs send it.
+    DynamoDb,
+}
+
+impl Protocol {
+    /// A record as this protocol shows it. DynamoDB's has whole seconds, and knows no transactions.
+    pub fn show(self, record: &Record) -> Cow<'_, Record> {
+        let created_ms = record.created_ms / 1_000 * 1_000;
+        match self {
+            Self::Grpc => Cow::Borrowed(record),
+            Self::DynamoDb => Cow::Owned(Record {
+                created_ms,
+                committed_ms: created_ms,
+                transaction: None,
+                ..record.clone()
+            }),
+        }
+    }
+}
+
 /// What one reader saw of one shard, through one chain of iterators or one subscription, in the order of arrival.
 #[derive(Clone, Debug)]
 pub struct Reading {
@@ -206,6 +235,11 @@ pub struct Reading {
     pub empties: Vec<Empty>,
     /// When the shard reported its end: no further record will come.
     pub ended: Option<Micros>,
+    /// When it was refused, because records were trimmed. Nothing follows.
+    pub refused: Option<Micros>,
+    /// Whether it goes on until the run is over.
+    pub lasts: bool,
+    pub protocol: Protocol,
 }
 
 /// The place from which a page was requested.
@@ -297,8 +331,12 @@ pub struct Receiver {
     pub is_function: bool,
     /// The records that its trigger gave up as too old, and when that was told.
     pub expired: Vec<(Micros, Received)>,
-    /// When batches came that told of a gap.
-    pub gaps: Vec<Micros>,
+    /// The id of its trigger, once that is known.
+    pub trigger_id: Option<String>,
+    /// What it was told about lost records.
+    pub losses: Vec<Loss>,
+    /// Its stored positions, whenever a description showed a new one.
+    pub positions: Vec<StoredPosition>,
     /// What the cluster said about its progress.
     pub reports: Vec<LagReport>,
 }
@@ -379,6 +417,8 @@ pub enum Reason {
     Missing,
     /// It has expired.
     Expired,
+    /// The time that was asked for is in the future.
+    Future,
     /// Any other reason: the request is called invalid.
     Other,
 }
@@ -386,6 +426,8 @@ pub enum Reason {
 /// What is known about the age of the records at a place of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
+    /// The place is a time, ms since 1970, which was first asked for at the second time.
+    Time(u64, Micros),
     /// Nothing is known.
     Unknown,
     /// The record there, or one before it, was created at this time, ms since 1970.
@@ -454,7 +496,9 @@ pub struct History {
     pub archived: Archived,
     /// When faults were active, other than splits and moves: from, until.
     pub disturbed: Vec<(Micros, Micros)>,
-    /// Those of them that lost or delayed messages of clients.
+    /// When nothing kept partitions from being trimmed.
+    pub trimming: Trimming,
+    /// Those of the faults that lost or delayed messages of clients.
     pub clients_hindered: Vec<(Micros, Micros)>,
     /// How far faults set clocks ahead or back at most, µs. Drift and jumps do not count.
     pub clocks_set: Micros,
@@ -480,6 +524,10 @@ pub struct History {
     pub probes: u64,
     /// How often a partition was written and read through one node.
     pub visits: u64,
+    /// How often a node named all faults that were old enough.
+    pub inspections: u64,
+    /// The interval at which the archive gets changes; 0: there is no archive.
+    pub archive_interval: Micros,
     /// The interval of heartbeats.
     pub heartbeat: Micros,
     /// When the run ended.
@@ -487,6 +535,22 @@ pub struct History {
 }
 
 impl Reading {
+    /// A reading over gRPC that has seen nothing yet.
+    pub fn new(reader: u32, arn: &str, shard: &str, began: Began) -> Self {
+        Self {
+            reader,
+            arn: arn.to_owned(),
+            shard: shard.to_owned(),
+            began,
+            records: Vec::new(),
+            empties: Vec::new(),
+            ended: None,
+            refused: None,
+            lasts: false,
+            protocol: Protocol::Grpc,
+        }
+    }
+
     /// When its first page came.
     pub fn first_page(&self) -> Option<Micros> {
         let empty = self.empties.first().map(|empty| empty.answered);

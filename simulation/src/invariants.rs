@@ -8,11 +8,13 @@
 //! seeds, its invariant is never exercised and proves nothing.
 
 mod batch_names;
+pub mod caught_up;
 mod chain;
 mod complete;
 mod counted_once;
 pub mod delivered;
 mod empty_pages;
+mod erased;
 mod evidence;
 mod exactly_one;
 mod expiry;
@@ -26,18 +28,19 @@ mod never_unseen;
 mod no_invention;
 pub mod observer;
 mod order_per_key;
+mod pauses;
 mod raft;
 mod resolved;
 mod restores;
 mod resumed;
 mod retention;
 mod sequence_rises;
-
 mod stream_equals_table;
 mod strong_reads;
 mod time_to_live;
 mod transactions;
 mod trimmed_in_order;
+mod true_gaps;
 mod unknown_whole;
 mod windows;
 
@@ -56,7 +59,7 @@ use crate::{
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 27] = [
+const CHECKS: [Check; 29] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -64,6 +67,8 @@ const CHECKS: [Check; 27] = [
     complete::check,
     gapless::check,
     resumed::check,
+    true_gaps::check,
+    caught_up::check,
     lag::check,
     empty_pages::check,
     given_out::check,

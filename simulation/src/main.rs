@@ -13,27 +13,47 @@
 //!
 //! A module imports only those above it in this table, and the small ones beside them (`tests/tidy` checks that).
 
+#[cfg(target_os = "linux")]
 mod actors;
+#[cfg(target_os = "linux")]
 mod cli;
+#[cfg(target_os = "linux")]
 mod entropy;
+#[cfg(target_os = "linux")]
 mod history;
+#[cfg(target_os = "linux")]
 mod invariants;
+#[cfg(target_os = "linux")]
 mod oracle;
+#[cfg(target_os = "linux")]
 mod plan;
+#[cfg(target_os = "linux")]
 mod run;
+#[cfg(target_os = "linux")]
 mod runner;
+#[cfg(target_os = "linux")]
 mod trace;
+#[cfg(target_os = "linux")]
 mod verdict;
+#[cfg(target_os = "linux")]
 mod world;
 
 use std::process::ExitCode;
-
-use clap::Parser;
 
 /// As in the program. It also makes runs faster.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+#[cfg(target_os = "linux")]
 fn main() -> ExitCode {
-    cli::run(cli::Arguments::parse())
+    cli::run(<cli::Arguments as clap::Parser>::parse())
+}
+
+/// `cargo test` builds this package on every system.
+#[cfg(not(target_os = "linux"))]
+fn main() -> ExitCode {
+    eprintln!(
+        "error: the simulator runs only on Linux, where it can replace the C library's clock and random numbers"
+    );
+    ExitCode::from(2)
 }

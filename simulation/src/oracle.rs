@@ -4,7 +4,7 @@
 //! shards and their lineage by itself, and asks no node for them. The invariants hold its records against what the
 //! clients were told.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use watertable_client::{self as client, SequenceNumber};
 use watertable_core::{
@@ -45,6 +45,8 @@ struct Log {
     seal: Option<Seal>,
     /// Each index up to which it was trimmed, and when; rising.
     trims: Vec<(u64, Micros)>,
+    /// The term of each entry with changes, also outside of shards, by its index.
+    changes: BTreeMap<u64, u64>,
 }
 
 struct Seal {
@@ -87,6 +89,9 @@ impl Oracle {
         }
         let log = self.logs.get_mut(&group).expect("it was just added");
         log.last_index = index;
+        if let Some(Entry { body: Body::Changes(_) | Body::IndexChanges(..), term, .. }) = commit.entry {
+            log.changes.insert(index, *term);
+        }
         match commit.entry {
             Some(entry @ Entry { body: Body::Changes(_), .. }) => log.add_changes(entry, now),
             Some(Entry { body: Body::Control(control), now_ms, .. }) => {
@@ -112,7 +117,33 @@ impl Oracle {
             shards: first.into_iter().collect(),
             seal: None,
             trims: Vec::new(),
+            changes: BTreeMap::new(),
         }
+    }
+
+    /// The first committed entry with changes among the entries of one term.
+    pub fn first_change(&self, group: GroupId, term: u64, indexes: Range<u64>) -> Option<u64> {
+        let mut changes = self.logs.get(&group)?.changes.range(indexes);
+        changes.find(|(_, of)| **of == term).map(|(index, _)| *index)
+    }
+
+    /// The first entry with changes that a partition ever had.
+    pub fn oldest_change(&self, group: GroupId) -> Option<u64> {
+        self.logs.get(&group)?.changes.keys().next().copied()
+    }
+
+    /// When an entry was trimmed; `NEVER`: it was not.
+    pub fn trimmed_at(&self, group: GroupId, index: u64) -> Micros {
+        self.logs.get(&group).map_or(NEVER, |log| log.trimmed_at(index))
+    }
+
+    /// When the first and the last record were trimmed, if any was.
+    pub fn trims(&self) -> Option<(Micros, Micros)> {
+        let times = self.logs.values().flat_map(|log| {
+            let records = log.shards.iter().flat_map(|shard| &shard.changes);
+            records.map(|record| log.trimmed_at(record.cursor.index)).filter(|at| *at != NEVER)
+        });
+        times.clone().min().zip(times.max())
     }
 
     /// All shards that a stream ever had, parents first, with all their records. Adds when each record was committed and

@@ -14,6 +14,7 @@ mod races;
 mod readers;
 mod retention;
 mod service;
+mod storage;
 mod transactions;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use archive::{ArchivePlan, Archivist};
 pub use delivery::{FunctionPlan, Habits};
-pub use faults::{Fault, FaultKind, StoreFault};
+pub use faults::{Blow, Fault, FaultKind, StoreFault};
 pub use indexes::{Attribute, Held, IndexPlan};
 pub use races::same_race;
 
@@ -119,6 +120,11 @@ pub enum Role {
         /// What it mostly does.
         #[serde(default)]
         habit: Habit,
+    },
+    /// Writes and reads items, but only just before and after a fault begins or ends.
+    Burster {
+        /// Longest pause between two operations of a burst, ms.
+        pace_ms: u64,
     },
     /// Reads streams with iterators.
     Reader {
@@ -237,13 +243,6 @@ pub enum Role {
     },
 }
 
-impl Role {
-    /// Whether it acts until the run is over, not only while there are faults.
-    pub fn lasts(&self) -> bool {
-        matches!(self, Self::Function(_) | Self::Member { .. })
-    }
-}
-
 /// A user of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actor {
@@ -290,6 +289,12 @@ pub struct Plan {
     /// Longest time between two flushes that a store does by itself, ms; 0: it does none.
     #[serde(default)]
     pub flush_ms: u64,
+    /// How many bytes collect before an item store begins a round by itself; 0: as many as in a real store.
+    #[serde(default)]
+    pub round_bytes: usize,
+    /// The nodes' `--erase-within`, ms; 0: the default.
+    #[serde(default)]
+    pub erase_within_ms: u64,
     /// How long a write to the log takes, ms.
     #[serde(default)]
     pub sync_ms: u64,
@@ -330,7 +335,9 @@ impl Plan {
 
     /// Whether a disk gets full.
     pub fn fills_disk(&self) -> bool {
-        self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::DiskFull { .. }))
+        self.faults
+            .iter()
+            .any(|fault| matches!(fault.kind, FaultKind::DiskFull { .. } | FaultKind::ItemsFull { .. }))
     }
 
     /// The plan of a seed.
@@ -362,7 +369,17 @@ impl Plan {
             Scenario::Retention => plan.with_growth(40).with_lineage(80).with_usual_rollovers(),
             _ => plan.with_growth(40).with_lineage(60),
         };
-        plan.with_new_retention()
+        let plan = plan.with_new_retention();
+        match scenario {
+            Scenario::Trimming => plan.with_quick_storage().with_item_store_faults(25).with_blows_at_trims(),
+            Scenario::Short
+            | Scenario::Delivery
+            | Scenario::Service
+            | Scenario::Transactions
+            | Scenario::Archive => plan.with_quick_storage().with_item_store_faults(25),
+            Scenario::Leaders => plan.with_quick_storage(),
+            Scenario::Outages | Scenario::Races | Scenario::Retention => plan,
+        }
     }
 
     fn short(seed: u64, trims: bool) -> Self {
@@ -389,6 +406,8 @@ impl Plan {
             drift_ppm: (0..nodes).map(|_| random.between(0, 200).cast_signed() - 100).collect(),
             segment_bytes: *random.pick(&[64 << 10, 256 << 10, 1 << 20, 64 << 20]),
             flush_ms: *random.pick(&[0, 20, 200, 2_000]),
+            round_bytes: 0,
+            erase_within_ms: 0,
             sync_ms: *random.pick(&[0, 0, 1, 4, 12]),
             early: false,
             upgrades: false,

@@ -1,25 +1,34 @@
 //! A run, from an empty cluster to the verdict.
 
+mod schedule;
+mod timeline;
+
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use watertable_core::{partition::CommittedEntry, stream::StreamArn};
 
+use self::{
+    schedule::{Begun, Schedule},
+    timeline::Timeline,
+};
 use crate::{
     actors::{
         self,
         stage::{Shared, Stage, now},
     },
-    history::{Micros, NEVER, SessionEvent},
-    invariants::{self, delivered, observer::Observer},
+    history::{History, Loss, Micros, NEVER, Notice, Protocol, SessionEvent},
+    invariants::{self, caught_up, delivered, observer::Observer},
     oracle::{Oracle, StreamSpec},
-    plan::{CLIENT_HOSTS, Fault, FaultKind, Plan},
+    plan::{CLIENT_HOSTS, FaultKind, Plan, Scenario},
     trace::{self, Trace},
     verdict::{Marks, Outcome, Violation},
-    world::{World, client_host, machine::lock},
+    world::{
+        World, client_host,
+        machine::{erase_within, lock},
+    },
 };
 
 /// The longest simulated time of each stage. `END_MAX` is longer than the deadline of any call.
@@ -32,6 +41,8 @@ const JUDGE_MAX: Duration = Duration::from_secs(180);
 /// Longer than the longest pause before a batch is retried.
 const DELIVER_MAX: Duration = Duration::from_secs(120);
 const FOLLOW_MAX: Duration = Duration::from_secs(40);
+/// How long a run that trims waits for its last record to go. Only clocks that were set far apart make that take longer.
+const EXPIRE_MAX: Duration = Duration::from_secs(40);
 /// The longest time until a new table is active if nothing is wrong: its partitions elect leaders at once, without
 /// waiting for the timeout that others need.
 const CREATION_MAX: Duration = Duration::from_millis(1500);
@@ -66,6 +77,7 @@ pub fn run(plan: &Plan, shown: Shown) -> Outcome {
     let verdict = trace.during(|| run.play());
     trace.mark(&mut run.marks);
     let (trace_hash, trace_lines) = trace.digest();
+    let trims_ms = lock(&run.oracle).trims().map(|(first, last)| (first / 1_000, last / 1_000));
     Outcome {
         violation: verdict.err(),
         marks: run.marks,
@@ -74,6 +86,7 @@ pub fn run(plan: &Plan, shown: Shown) -> Outcome {
         simulated_ms: u64::try_from(run.world.sim.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations: run.shared.history(|history| history.operations.len() as u64),
         records: run.shared.history(|history| history.sum_up_records()),
+        timeline: run.timeline.finish(trims_ms),
     }
 }
 
@@ -96,6 +109,8 @@ struct Run {
     shared: Shared,
     observer: Observer,
     oracle: Arc<Mutex<Oracle>>,
+    trace: Trace,
+    timeline: Timeline,
     marks: Marks,
     observed: Duration,
     /// The last hour that was shown, if hours are.
@@ -122,8 +137,14 @@ impl Run {
             plan: plan.clone(),
             world,
             shared,
-            observer: Observer::new(clocks_set(plan), plan.changing_retentions_ms()),
+            observer: Observer::new(
+                clocks_set(plan),
+                plan.changing_retentions_ms(),
+                micros(erase_within(plan).time()),
+            ),
             oracle,
+            trace: trace.clone(),
+            timeline: Timeline::default(),
             marks: Marks::default(),
             observed: Duration::ZERO,
             hours_shown: None,
@@ -163,44 +184,25 @@ impl Run {
         self.deliver()?;
         self.shared.enter(Stage::Judged);
         self.follow()?;
+        self.expire()?;
         self.until("converge again", CONVERGE_MAX, |run| run.observer.has_converged(&run.world))?;
         self.observer.judge(&self.world, &mut self.marks)?;
         self.consult_oracle();
         let clocks = self.clocks();
         let jumped = self.plan.has_jump();
         self.shared.history(|history| {
-            self.marks.add("path: an index was added to a table in use", history.indexes_added);
-            self.marks.add("path: an index was deleted", history.indexes_deleted);
-            let changes = history.tables.iter().filter_map(|table| table.retention_change);
-            for change in changes.filter(|it| it.answered != NEVER) {
-                self.marks.add("path: a retention was changed", 1);
-                self.marks.add(
-                    "path: a retention began to need the archive",
-                    change.local_only_ms.is_some().into(),
-                );
-            }
             history.ended = micros(self.world.sim.elapsed());
             (history.clocks_set, history.clocks_ran) = clocks;
             history.clocks_jumped = jumped;
-            let events =
-                || history.sessions.iter().flat_map(|session| &session.events).map(|(_, event)| event);
-            let gaps = events().filter(|event| matches!(event, SessionEvent::Gap)).count();
-            self.marks.add("path: a subscriber met the trim horizon", gaps as u64);
-            let refusals = events().filter(|event| matches!(event, SessionEvent::Refused(_))).count();
-            self.marks.add("path: a resumed iterator met the trim horizon", refusals as u64);
-            let ends = events().filter(|event| matches!(event, SessionEvent::Ended(..))).count();
-            self.marks.add("path: an iterator ended in a shard that is not listed", ends as u64);
-            for receiver in &history.receivers {
-                let kind = if receiver.is_function { "trigger" } else { "consumer" };
-                let has_lost = receiver.reports.iter().any(|report| report.has_lost);
-                self.marks.add(&format!("path: a {kind} met the trim horizon"), has_lost.into());
-            }
             history.heartbeat = self.plan.heartbeat_ms * 1_000;
+            history.archive_interval = self.plan.archive.map_or(0, |archive| archive.interval_ms * 1_000);
+            history.trimming = self.observer.trimming().clone();
+            mark_paths(history, &mut self.marks);
             invariants::check_history(history, &mut self.marks)
         })
     }
 
-    /// Writes the shards and records of all streams into the history.
+    /// Writes the shards and records of all streams into the history, and the losses that nodes have logged.
     fn consult_oracle(&self) {
         let catalog = self.world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
         let catalog = catalog.expect("the cluster has converged");
@@ -218,21 +220,54 @@ impl Run {
                     stream.shards = oracle.shards(&spec, &mut history.lifetimes);
                 }
             }
+            let logged = self.trace.losses();
+            for receiver in &mut history.receivers {
+                receiver.losses.retain(|loss| !matches!(loss.notice, Notice::Logged(_)));
+                let own = logged.iter().filter(|loss| Some(&loss.trigger_id) == receiver.trigger_id.as_ref());
+                let losses =
+                    own.map(|loss| Loss { asked: 0, told: loss.at, notice: Notice::Logged(loss.partition) });
+                receiver.losses.extend(losses);
+            }
         });
     }
 
-    /// Waits until every function and consumer has received all its records, or was told that they are lost.
+    /// Waits until every function, consumer, subscription and iterator has received all its records, or was told that they
+    /// are lost.
     fn deliver(&mut self) -> Result<(), Violation> {
         let deadline = self.world.sim.elapsed() + self.plan.scaled(DELIVER_MAX);
         loop {
             self.consult_oracle();
-            let Some(missing) = self.shared.history(|history| delivered::missing(history)) else {
-                return Ok(());
-            };
+            let now = micros(self.world.sim.elapsed());
+            let awaited = self.shared.history(|history| match delivered::missing(history) {
+                Some(missing) => Some(Violation::new("liveness", missing)),
+                None => caught_up::waiting(history, now).map(|waiting| Violation::new("caught_up", waiting)),
+            });
+            let Some(violation) = awaited else { return Ok(()) };
             if self.world.sim.elapsed() > deadline {
-                return Err(Violation::new("liveness", missing));
+                return Err(violation);
             }
             self.pass(self.plan.scaled(DELIVERY_CHECK))?;
+        }
+    }
+
+    /// In the scenario `trimming`, waits until all records are trimmed and erased, so that being late shows for each of them.
+    /// Any other run only has its logs searched once more.
+    fn expire(&mut self) -> Result<(), Violation> {
+        let deadline = self.world.sim.elapsed() + EXPIRE_MAX;
+        loop {
+            let has_leftovers =
+                self.observer.search_logs(&self.world, &lock(&self.oracle), &mut self.marks)?;
+            if self.plan.scenario != Scenario::Trimming || self.world.sim.elapsed() > deadline {
+                return Ok(());
+            }
+            self.consult_oracle();
+            let has_records =
+                self.shared.history(|history| history.lifetimes.values().any(|life| life.trimmed == NEVER));
+            if !has_records && !has_leftovers {
+                self.marks.hit("path: all records were trimmed and erased");
+                return Ok(());
+            }
+            self.pass(DELIVERY_CHECK)?;
         }
     }
 
@@ -306,40 +341,56 @@ impl Run {
     /// Steps through the plan's faults.
     fn go_wrong(&mut self) -> Result<(), Violation> {
         let began = self.world.sim.elapsed();
-        let mut to_come: Vec<Fault> = self.plan.faults.iter().rev().cloned().collect();
-        let mut to_end: BTreeMap<(u64, usize), Fault> = BTreeMap::new();
+        let mut schedule = Schedule::new(&self.plan);
         loop {
             let at_ms = u64::try_from((self.world.sim.elapsed() - began).as_millis()).unwrap_or(u64::MAX);
-            while let Some(fault) = to_come.pop_if(|fault| fault.at_ms <= at_ms) {
-                tracing::info!(?fault, "fault");
-                let now = micros(self.world.sim.elapsed());
-                let disturbed = (now, now + fault.for_ms * 1_000);
-                self.shared.history(|history| {
-                    let is_routine = matches!(fault.kind, FaultKind::Splits { .. } | FaultKind::Moves { .. });
-                    history.disturbed.extend((!is_routine).then_some(disturbed));
-                    history.clients_hindered.extend(fault.kind.hinders_clients().then_some(disturbed));
-                    history.archived.damages.extend(fault.kind.damages_archive().then_some(now));
-                });
-                self.marks.hit(&format!("fault: {}", fault.kind.name()));
-                self.world.begin(&fault.kind, fault.for_ms);
-                for node in self.world.leaving.drain(..) {
-                    self.marks.hit("path: a node was replaced");
-                    self.shared.remove(node);
-                }
-                to_end.insert((at_ms + fault.for_ms, to_come.len()), fault);
+            while let Some(begun) = schedule.next_to_begin(at_ms, || self.world.trimming_leader()) {
+                self.begin_fault(&begun);
             }
-            while let Some(entry) = to_end.first_entry().filter(|entry| entry.key().0 <= at_ms) {
-                let fault = entry.remove();
+            while let Some(fault) = schedule.next_to_end(at_ms) {
                 tracing::info!(?fault, "the fault is over");
-                self.world.end(&fault.kind);
+                self.end_fault(&fault.kind);
             }
             if at_ms >= self.plan.faults_ms {
                 // This also resets clocks and latencies.
-                to_end.into_values().for_each(|fault| self.world.end(&fault.kind));
+                schedule.into_lasting().for_each(|fault| self.end_fault(&fault.kind));
                 return Ok(());
             }
+            self.shared.set_burst(schedule.is_burst(at_ms));
             self.step()?;
         }
+    }
+
+    fn begin_fault(&mut self, begun: &Begun) {
+        let Begun { fault, hits_trim } = begun;
+        tracing::info!(?fault, hits_trim, "fault");
+        let now = micros(self.world.sim.elapsed());
+        let disturbed = (now, now + fault.for_ms * 1_000);
+        self.shared.history(|history| {
+            let is_routine = matches!(fault.kind, FaultKind::Splits { .. } | FaultKind::Moves { .. });
+            history.disturbed.extend((!is_routine).then_some(disturbed));
+            history.clients_hindered.extend(fault.kind.hinders_clients().then_some(disturbed));
+            history.archived.damages.extend(fault.kind.damages_archive().then_some(now));
+        });
+        self.shared.faults().push((self.world.sim.elapsed(), fault.kind.clone()));
+        self.marks.hit(&format!("fault: {}", fault.kind.name()));
+        if *hits_trim {
+            self.marks.hit("path: a fault hit a trim in flight");
+        }
+        let lives: Vec<u64> = self.world.machines.iter().map(|machine| machine.life()).collect();
+        self.world.begin(&fault.kind, fault.for_ms);
+        let has_crashed = |node: &usize| self.world.machines[*node].life() > lives[*node];
+        let crashed: Vec<usize> = (0..lives.len()).filter(has_crashed).collect();
+        self.timeline.note_fault(now / 1_000, begun, &crashed, self.observer.last());
+        for node in self.world.leaving.drain(..) {
+            self.marks.hit("path: a node was replaced");
+            self.shared.remove(node);
+        }
+    }
+
+    fn end_fault(&mut self, kind: &FaultKind) {
+        self.shared.faults().retain(|(_, lasting)| lasting != kind);
+        self.world.end(kind);
     }
 
     /// Does one step. Returns whether the observer looked into the nodes.
@@ -364,6 +415,8 @@ impl Run {
         }
         self.observer.observe(&self.world, &mut self.marks)?;
         self.shared.update_majorities(|before| self.world.majorities(self.observer.last(), before));
+        self.observer.watch_retention(&self.world, &lock(&self.oracle), micros(now), &mut self.marks)?;
+        self.timeline.note_look(micros(now) / 1_000, self.observer.last());
         if let Some((invariant, what)) = self.shared.violation() {
             return Err(Violation::new(invariant, what + &self.observer.state(&self.world)));
         }
@@ -385,6 +438,40 @@ impl Run {
             Some(last) if last.0 == from => last.1 = to,
             _ => history.calm.push((from, to)),
         });
+    }
+}
+
+/// Counts the situations that a history shows.
+fn mark_paths(history: &History, marks: &mut Marks) {
+    marks.add("path: an index was added to a table in use", history.indexes_added);
+    marks.add("path: an index was deleted", history.indexes_deleted);
+    let changes = history.tables.iter().filter_map(|table| table.retention_change);
+    for change in changes.filter(|change| change.answered != NEVER) {
+        marks.hit("path: a retention was changed");
+        marks.add("path: a retention began to need the archive", change.local_only_ms.is_some().into());
+    }
+    let count = |is_it: fn(&SessionEvent) -> bool| {
+        let events = history.sessions.iter().flat_map(|session| &session.events);
+        events.filter(|(_, event)| is_it(event)).count() as u64
+    };
+    marks.add("path: a subscriber met the trim horizon", count(|event| matches!(event, SessionEvent::Gap)));
+    marks.add(
+        "path: a resumed iterator met the trim horizon",
+        count(|event| matches!(event, SessionEvent::Refused(_))),
+    );
+    marks.add(
+        "path: an iterator ended in a shard that is not listed",
+        count(|event| matches!(event, SessionEvent::Ended(..))),
+    );
+    let over_http = history.readings.iter().filter(|reading| reading.protocol == Protocol::DynamoDb);
+    marks.add(
+        "path: a record was read by GetRecords",
+        over_http.map(|reading| reading.records.len() as u64).sum(),
+    );
+    for receiver in &history.receivers {
+        let kind = if receiver.is_function { "trigger" } else { "consumer" };
+        let has_lost = receiver.losses.iter().any(|loss| !matches!(loss.notice, Notice::Batch(_)));
+        marks.add(&format!("path: a {kind} met the trim horizon"), has_lost.into());
     }
 }
 

@@ -6,6 +6,7 @@ pub mod coverage;
 pub mod ddmin;
 pub mod difference;
 pub mod journal;
+pub mod killers;
 pub mod mutant;
 pub mod pool;
 pub mod process;

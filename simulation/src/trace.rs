@@ -14,7 +14,11 @@ use tracing_subscriber::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{verdict::Marks, world::machine::lock};
+use crate::{
+    history::Micros,
+    verdict::Marks,
+    world::machine::{elapsed, lock},
+};
 
 /// The exit code of a process whose output is no longer read: the same as after SIGPIPE.
 pub const UNHEARD: u8 = 141;
@@ -39,6 +43,32 @@ const COUNTED: [(&str, &str); 12] = [
     ("read a chunk of a stream from the archive", "path: records were read from the archive"),
 ];
 
+/// The line that tells an operator in which partition a trigger has lost records, and the filter that always lets it through.
+const LOSS: &str = "records were trimmed before they were delivered";
+const LOSS_SHOWN: &str = "watertable_engine::feeds::triggers::shard=debug";
+
+/// A line of a node's log about a trigger that has gone past a gap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedLoss {
+    pub at: Micros,
+    pub trigger_id: String,
+    pub partition: u64,
+}
+
+impl LoggedLoss {
+    /// `now` is the clock of the host that runs, which the oracle reads, too.
+    fn parse(line: &str, now: fn() -> Duration) -> Option<Self> {
+        let (_, fields) = line.split_once(LOSS)?;
+        let at = u64::try_from(now().as_micros()).ok()?;
+        let field = |name: &str| fields.split_whitespace().find_map(|field| field.strip_prefix(name));
+        Some(Self {
+            at,
+            trigger_id: field("trigger=")?.to_owned(),
+            partition: field("group=")?.parse().ok()?,
+        })
+    }
+}
+
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
@@ -56,13 +86,20 @@ struct State {
     hash: Xxh3,
     lines: u64,
     counted: [u64; COUNTED.len()],
+    losses: Vec<LoggedLoss>,
     shown: bool,
 }
 
 impl Trace {
     /// An empty trace. `shown`: its lines also go to standard output.
     pub fn new(shown: bool) -> Self {
-        Self(Arc::new(Mutex::new(State { hash: Xxh3::new(), lines: 0, counted: [0; COUNTED.len()], shown })))
+        Self(Arc::new(Mutex::new(State {
+            hash: Xxh3::new(),
+            lines: 0,
+            counted: [0; COUNTED.len()],
+            losses: Vec::new(),
+            shown,
+        })))
     }
 
     /// Runs `work`, and traces its events on this thread.
@@ -71,6 +108,7 @@ impl Trace {
             .with_env_var("SIMULATION_LOG")
             .with_default_directive(tracing::level_filters::LevelFilter::OFF.into());
         let filter = filter.try_from_env().unwrap_or_else(|_| EnvFilter::new(SHOWN));
+        let filter = filter.add_directive(LOSS_SHOWN.parse().expect("it is a directive"));
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_ansi(false)
@@ -84,6 +122,11 @@ impl Trace {
     pub fn digest(&self) -> (u64, u64) {
         let state = lock(&self.0);
         (state.hash.digest(), state.lines)
+    }
+
+    /// The losses of triggers that nodes have logged so far.
+    pub fn losses(&self) -> Vec<LoggedLoss> {
+        lock(&self.0).losses.clone()
     }
 
     /// Adds what the nodes' logs said to the marks.
@@ -106,10 +149,11 @@ impl Write for Trace {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = lock(&self.0);
         state.hash.update(bytes);
-        if let Ok(line) = std::str::from_utf8(bytes)
-            && let Some(at) = COUNTED.iter().position(|(said, _)| line.contains(said))
-        {
-            state.counted[at] += 1;
+        if let Ok(line) = std::str::from_utf8(bytes) {
+            if let Some(at) = COUNTED.iter().position(|(said, _)| line.contains(said)) {
+                state.counted[at] += 1;
+            }
+            state.losses.extend(LoggedLoss::parse(line, elapsed));
         }
         state.lines += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
         if state.shown && io::stdout().write_all(bytes).is_err() {

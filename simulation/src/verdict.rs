@@ -1,6 +1,6 @@
 //! The outcome of a run: the first violation, and what the run exercised.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -61,8 +61,35 @@ pub struct Records {
     pub gaps: u64,
 }
 
+/// A kind of event that a written plan can demand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Happening {
+    FirstTrim,
+    LastTrim,
+    /// The leader of a partition was killed, or lost power.
+    LeaderCrash,
+    PowerLoss,
+    /// A network partition.
+    Partition,
+    ClockFault,
+    /// A replica got its items by a snapshot.
+    Snapshot,
+}
+
+/// An event of a run's timeline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// Simulated time, ms.
+    pub at_ms: u64,
+    /// What it counts as.
+    pub happenings: BTreeSet<Happening>,
+    /// A sentence for people.
+    pub text: String,
+}
+
 /// The outcome of a run.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
     /// The violation, if there was one.
     pub violation: Option<Violation>,
@@ -79,4 +106,7 @@ pub struct Outcome {
     /// What became of its records.
     #[serde(default)]
     pub records: Records,
+    /// Its faults, splits, snapshots and trims.
+    #[serde(default)]
+    pub timeline: Vec<Event>,
 }

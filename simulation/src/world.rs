@@ -20,6 +20,7 @@ use turmoil::Sim;
 use watertable_core::{model::id::GroupId, partition::Observer};
 use watertable_engine::node::{MemberState, Node, Role};
 use watertable_log::{Crash, Files};
+use watertable_storage::ItemsFault;
 
 use self::{
     coup::Coup,
@@ -32,7 +33,7 @@ use self::{
 use crate::{
     entropy::Random,
     history::EPOCH_MS,
-    plan::{CLIENT_HOSTS, FaultKind, Plan},
+    plan::{CLIENT_HOSTS, FaultKind, Plan, StoreFault},
     verdict::Marks,
 };
 
@@ -42,6 +43,8 @@ const RESTART: Duration = Duration::from_millis(500);
 const BROKEN: Duration = Duration::from_secs(12);
 /// A disk with less free space than this is full: a node accepts no writes.
 const FULL_BYTES: u64 = 16 << 10;
+/// The size of a disk that is not full, if it must have one.
+const ROOMY_BYTES: u64 = 1 << 40;
 /// How long the leader is down whose crash begins a storm: at least until the others elect another one.
 const LIGHTNING: Duration = Duration::from_millis(500);
 
@@ -70,7 +73,7 @@ pub struct World {
     relays: Vec<Relay>,
     coups: Vec<Coup>,
     shuffles: Vec<Shuffle>,
-    health: Health,
+    pub health: Health,
     /// Isolated leaders: the number of the group in the fault, the machine, and the client host that does not reach it
     /// either.
     isolated: Vec<(u64, usize, Option<usize>)>,
@@ -166,6 +169,7 @@ impl World {
             }
         }
         self.flush(marks);
+        self.machines.iter().for_each(|machine| machine.advance_items(self.sim.elapsed()));
         let now = EPOCH_MS * 1_000_000 + u64::try_from(self.sim.elapsed().as_nanos()).unwrap_or(0);
         crate::entropy::set_time_ns(now);
         let stepped = self.sim.step();
@@ -216,11 +220,12 @@ impl World {
             | FaultKind::Clock { .. }
             | FaultKind::Replace { .. }
             | FaultKind::Join
-            | FaultKind::Store(_)
             | FaultKind::LostObjects { .. }
             | FaultKind::NewArchiveKey { .. }
             | FaultKind::Splits { .. }
+            | FaultKind::AtTrim(_)
             | FaultKind::Moves { .. } => Vec::new(),
+            FaultKind::Store(_) => vec![Place::Archive],
             FaultKind::IsolateLeader { group, .. } => {
                 self.leader(*group).into_iter().flat_map(from_others).collect()
             }
@@ -232,6 +237,9 @@ impl World {
             FaultKind::CutOff { node }
             | FaultKind::DiskFull { node }
             | FaultKind::SlowDisk { node, .. }
+            | FaultKind::ItemsStall { node }
+            | FaultKind::ItemsFull { node }
+            | FaultKind::ItemsFail { node }
             | FaultKind::Misreads { node, .. } => vec![Place::Node(*node)],
             FaultKind::Stalls { nodes, .. } => nodes.iter().map(|node| Place::Node(*node)).collect(),
             FaultKind::HandOvers { stall_ms: 0, .. } => Vec::new(),
@@ -389,6 +397,10 @@ impl World {
             FaultKind::Coups { seed } => self.coups.push(Coup::new(*seed)),
             FaultKind::HandOvers { seed, stall_ms } => self.relays.push(Relay::new(*seed, *stall_ms)),
             FaultKind::Misreads { node, seed } => self.machines[*node].misread(Some(*seed)),
+            FaultKind::ItemsStall { node } => self.machines[*node].break_items(ItemsFault::Stalled),
+            FaultKind::ItemsFail { node } => self.machines[*node].break_items(ItemsFault::Failing),
+            FaultKind::ItemsFull { node } => self.fill_item_store(*node),
+            FaultKind::AtTrim(_) => unreachable!("the schedule chooses the node of such a fault"),
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
             FaultKind::Join => self.add_machine(),
             FaultKind::Store(fault) => self.store.begin(*fault),
@@ -400,6 +412,30 @@ impl World {
             FaultKind::Splits { seed } => self.shuffles.push(Shuffle::of_splits(*seed, self.plan.faults_ms)),
             FaultKind::Moves { seed } => self.shuffles.push(Shuffle::new(*seed, self.plan.faults_ms)),
         }
+    }
+
+    fn fill_item_store(&self, node: usize) {
+        let machine = &self.machines[node];
+        // The node refuses writes by reserving all free space, which it cannot do on a disk without an end.
+        if machine.files.free_bytes(Path::new("")).is_ok_and(|free| free == u64::MAX) {
+            machine.files.set_capacity(Some(ROOMY_BYTES));
+        }
+        machine.break_items(ItemsFault::Full);
+    }
+
+    /// A machine that leads a partition, and has appended a trim which is not applied yet.
+    pub fn trimming_leader(&self) -> Option<usize> {
+        self.machines.iter().position(|machine| {
+            let Some(node) = machine.node() else { return false };
+            let mut members = node.inspect().into_iter();
+            machine.files.reading_well(|| members.any(|member| storm::has_trim_in_flight(&node, &member)))
+        })
+    }
+
+    /// The largest difference between the clocks of two machines, ms.
+    pub fn clocks_apart_ms(&self) -> u64 {
+        let offsets = self.machines.iter().map(|machine| machine.clock.offset_ms(self.sim.elapsed()));
+        offsets.clone().max().zip(offsets.min()).map_or(0, |(most, least)| most.abs_diff(least))
     }
 
     /// Starts a new machine, whose node joins the cluster.
@@ -513,6 +549,11 @@ impl World {
                 }
             }
             FaultKind::Misreads { node, .. } => self.machines[*node].misread(None),
+            FaultKind::ItemsStall { node }
+            | FaultKind::ItemsFull { node }
+            | FaultKind::ItemsFail { node } => {
+                self.machines[*node].items.set_fault(None);
+            }
             FaultKind::Store(fault) => self.store.end(*fault),
             FaultKind::Moves { seed } | FaultKind::Splits { seed } => {
                 self.shuffles.retain(|shuffle| !shuffle.is_of(*seed))
@@ -534,6 +575,7 @@ impl World {
             | FaultKind::Replace { .. }
             | FaultKind::LostObjects { .. }
             | FaultKind::NewArchiveKey { .. }
+            | FaultKind::AtTrim(_)
             | FaultKind::Join => {}
         }
     }
@@ -576,7 +618,8 @@ impl World {
 fn lasting(kind: &FaultKind) -> Duration {
     match kind {
         _ if kind.is_of_network() => BROKEN,
-        FaultKind::SlowDisk { sync_ms: ms, .. }
+        FaultKind::Store(StoreFault { delay_ms: ms, .. })
+        | FaultKind::SlowDisk { sync_ms: ms, .. }
         | FaultKind::Stalls { stall_ms: ms, .. }
         | FaultKind::HandOvers { stall_ms: ms, .. } => Duration::from_millis(*ms),
         _ => Duration::ZERO,

@@ -52,6 +52,8 @@ pub enum Answer {
 /// One call, with what all its attempts share.
 #[derive(Clone)]
 pub struct Call {
+    /// The prefix of its operation in the header `x-amz-target`.
+    service: &'static str,
     operation: &'static str,
     body: String,
     /// `None`: nodes cannot tell a second attempt from a new call, so none is made.
@@ -88,7 +90,13 @@ impl Sdk {
             other >> 48 & 0xfff,
             other & 0xffff_ffff_ffff
         );
-        Call { operation, body: body.to_string(), id: Some(id), attempt: 0, perhaps: false }
+        let service = "DynamoDB_20120810";
+        Call { service, operation, body: body.to_string(), id: Some(id), attempt: 0, perhaps: false }
+    }
+
+    /// The same for an operation of DynamoDB Streams.
+    pub fn begin_for_streams(&mut self, operation: &'static str, body: &Value) -> Call {
+        Call { service: "DynamoDBStreams_20120810", ..self.begin(operation, body) }
     }
 
     /// Makes a call, with up to `attempts` attempts. Also returns how many it took.
@@ -149,9 +157,10 @@ impl Sdk {
         });
         let request = format!(
             "POST / HTTP/1.1\r\nhost: dynamodb\r\ncontent-type: application/x-amz-json-1.0\r\nx-amz-target: \
-             DynamoDB_20120810.{}\r\nauthorization: AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/dynamodb/\
+             {}.{}\r\nauthorization: AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/dynamodb/\
              aws4_request, SignedHeaders=host, Signature=00\r\nx-amz-date: 20260101T000000Z\r\n{name}\
              content-length: {}\r\n\r\n{}",
+            call.service,
             call.operation,
             call.body.len(),
             call.body

@@ -22,11 +22,14 @@ use watertable_client::{
     Client, NewTrigger, SequenceNumber, StartingPosition, TriggerChange, TriggerSettings,
 };
 
-use super::Cast;
+use super::{
+    Cast,
+    progress::{DescribedShard, note_shards},
+};
 use crate::{
     actors::stage::{Shared, Stage, now, table_name},
     entropy::Random,
-    history::{Key, LagReport, Receipt, Received, Receiver},
+    history::{Key, LagReport, Loss, Notice, Receipt, Received, Receiver},
     plan::{CLIENT_HOSTS, FunctionPlan, Habits},
     world::{client_host, machine::lock},
 };
@@ -84,6 +87,7 @@ pub async fn serve(mut cast: Cast, plan: FunctionPlan) {
         async { axum::serve(Socket(listener), router).await.expect("it serves until the run is over") };
     let created = async {
         let id = create(&mut cast, &client, receiver, &new_trigger(table, target, lost, &plan)).await;
+        cast.shared.history(|history| history.receivers[receiver].trigger_id.clone_from(&id));
         // Only its owner learns of a loss.
         let may_lose = cast.shared.plan().tables[table].retention_ms > 0;
         if let Some(id) = id.filter(|_| plan.absence_ms > 0 || may_lose) {
@@ -189,11 +193,25 @@ impl Owner<'_> {
             answered: now(),
             lag_ms: lags.map(|lags| lags.into_iter().max().unwrap_or(0)),
             is_at_risk: None,
-            has_lost: trigger.lost_millis > self.lost_ms || trigger.shards.iter().any(|shard| shard.gap),
         };
+        let has_new_loss = trigger.lost_millis > self.lost_ms;
         self.lost_ms = self.lost_ms.max(trigger.lost_millis);
-        tracing::debug!(trigger = self.id, ?report, shards = ?trigger.shards, "the lag of a trigger");
-        cast.shared.history(|history| history.receivers[self.receiver].reports.push(report));
+        tracing::debug!(trigger = self.id, ?report, has_new_loss, shards = ?trigger.shards, "the lag of a trigger");
+        let described = trigger.shards.iter().map(|shard| DescribedShard {
+            id: &shard.shard_id,
+            sequence_number: shard.sequence_number.as_deref(),
+            is_done: shard.done,
+            has_gap: shard.gap,
+        });
+        cast.shared.history(|history| {
+            let receiver = &mut history.receivers[self.receiver];
+            receiver.reports.push(report);
+            note_shards(receiver, asked, described);
+            // The loss may be older than this call, so no position that is known by now refutes it.
+            if has_new_loss {
+                receiver.losses.push(Loss { asked: 0, told: now(), notice: Notice::Unnamed });
+            }
+        });
         Some(trigger.enabled)
     }
 }

@@ -8,7 +8,10 @@ use futures::TryStreamExt;
 use watertable_client::{Client, Error, Kind, Record, Scan, Shard, Start, WriteOptions};
 use watertable_core::model::{Item, TableName};
 
-use super::laggard::glance;
+use super::{
+    iterators::{Iterators, is_trimmed},
+    laggard::glance,
+};
 use crate::{
     actors::stage::{Shared, now, table_name},
     history::{Key, Listing, NEVER, Place, ShardStory},
@@ -100,10 +103,6 @@ async fn scan(client: &Client, table: usize, name: &TableName) -> Result<BTreeMa
     Ok(items)
 }
 
-fn is_trimmed(error: &Error) -> bool {
-    error.reason() == "TrimmedDataAccessException"
-}
-
 /// Reads all shards of a stream. `noted`: where a glance at each of them is noted.
 pub(super) async fn read_all(
     noted: Option<&Shared>,
@@ -115,7 +114,7 @@ pub(super) async fn read_all(
     let mut shards = Vec::<ShardStory>::new();
     for shard in stream.shards {
         if let Some(shared) = noted {
-            glance(shared, client, arn, &shard.id, Place::Horizon).await;
+            glance(shared, &mut Iterators::Grpc(client.clone()), arn, &shard.id, Place::Horizon).await;
         }
         let records = read_shard(client, arn, &shard, trims).await?;
         let Shard { id, parent, starting, ending } = shard;

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use watertable_client::{Client, Error, SequenceNumber, Start};
+use watertable_client::{Error, SequenceNumber, Start};
 
-use super::Cast;
+use super::{
+    Cast,
+    iterators::{Iterators, is_trimmed},
+};
 use crate::{
     actors::stage::{Shared, now},
     history::{Found, Glance, Place, Use},
@@ -17,20 +20,20 @@ const EMPTY_PAGES: u32 = 3;
 /// Comes late until it should stop. In short runs it only looks for records that were read before: iterators outlive
 /// such runs, and the trim horizon proves something only while there are no faults.
 pub async fn lag(mut cast: Cast, pace_ms: u64) {
-    let client = cast.shared.client(cast.seed);
+    let mut client = Iterators::new(&cast.shared, cast.seed);
     let is_long = cast.shared.plan().scenario == Scenario::Retention;
     while cast.goes_on() {
         cast.pause(pace_ms).await;
         match if is_long { cast.random.below(4) } else { 2 } {
-            0 => keep_iterator(&mut cast, &client).await,
-            1 => look_at_horizon(&mut cast, &client).await,
-            _ => look_back(&mut cast, &client).await,
+            0 => keep_iterator(&mut cast, &mut client).await,
+            1 => look_at_horizon(&mut cast, &mut client).await,
+            _ => look_back(&mut cast, &mut client).await,
         }
     }
 }
 
 /// Asks for a record that a reader has seen, however long ago.
-async fn look_back(cast: &mut Cast, client: &Client) {
+async fn look_back(cast: &mut Cast, client: &mut Iterators) {
     let (table, draw) = (cast.table, (cast.random.next(), cast.random.next()));
     let place = if cast.random.percent(50) { Place::At } else { Place::After };
     let seen = cast.shared.history(|history| {
@@ -50,13 +53,13 @@ async fn look_back(cast: &mut Cast, client: &Client) {
     }
 }
 
-async fn look_at_horizon(cast: &mut Cast, client: &Client) {
+async fn look_at_horizon(cast: &mut Cast, client: &mut Iterators) {
     if let Some((arn, shard)) = any_shard(cast, client).await {
         glance(&cast.shared, client, &arn, &shard, Place::Horizon).await;
     }
 }
 
-async fn any_shard(cast: &mut Cast, client: &Client) -> Option<(String, String)> {
+async fn any_shard(cast: &mut Cast, client: &mut Iterators) -> Option<(String, String)> {
     let table = cast.table;
     let arns: Vec<String> = cast
         .shared
@@ -65,13 +68,13 @@ async fn any_shard(cast: &mut Cast, client: &Client) -> Option<(String, String)>
         return None;
     }
     let arn = cast.random.pick(&arns).clone();
-    let stream = client.describe_stream(&arn).await.ok()?;
-    let shards: Vec<String> = stream.shards.into_iter().map(|shard| shard.id).collect();
+    let listed = client.shards(&arn).await.ok()?;
+    let shards: Vec<String> = listed.into_iter().map(|shard| shard.id).collect();
     (!shards.is_empty()).then(|| (arn, cast.random.pick(&shards).clone()))
 }
 
 /// Notes what is at a place. A call without a clear answer proves nothing and is not noted.
-pub async fn glance(shared: &Shared, client: &Client, arn: &str, shard: &str, place: Place) {
+pub async fn glance(shared: &Shared, client: &mut Iterators, arn: &str, shard: &str, place: Place) {
     let start = match &place {
         Place::Horizon => Start::TrimHorizon,
         Place::At(number) => Start::At(number.clone()),
@@ -82,7 +85,7 @@ pub async fn glance(shared: &Shared, client: &Client, arn: &str, shard: &str, pl
         // A replica that lags shows no records yet. In the retention scenario this happens only during faults.
         Ok(None) if shared.plan().scenario != Scenario::Retention && place != Place::Horizon => return,
         Ok(first) => Found::Page(first),
-        Err(error) if error.is_not_found() || error.reason() == "TrimmedDataAccessException" => Found::Gone,
+        Err(error) if error.is_not_found() || is_trimmed(&error) => Found::Gone,
         Err(error) => {
             tracing::debug!(%error, "a place was not seen");
             return;
@@ -95,14 +98,14 @@ pub async fn glance(shared: &Shared, client: &Client, arn: &str, shard: &str, pl
 }
 
 async fn first_record(
-    client: &Client,
+    client: &mut Iterators,
     arn: &str,
     shard: &str,
     start: &Start,
 ) -> Result<Option<SequenceNumber>, Error> {
-    let mut iterator = client.shard_iterator(arn, shard, start).await?;
+    let mut iterator = client.iterator(arn, shard, start).await?;
     for _ in 0..EMPTY_PAGES {
-        let page = client.get_records(&iterator, 1).await?;
+        let page = client.records(&iterator, 1).await?;
         if let Some(record) = page.records.into_iter().next() {
             return Ok(Some(record.sequence_number));
         }
@@ -114,11 +117,11 @@ async fn first_record(
 }
 
 /// Keeps an iterator for a time shorter or longer than its lifetime, then uses it.
-async fn keep_iterator(cast: &mut Cast, client: &Client) {
+async fn keep_iterator(cast: &mut Cast, client: &mut Iterators) {
     const MINUTE_MS: u64 = 60_000;
     let Some((arn, shard)) = any_shard(cast, client).await else { return };
     let asked = now();
-    let Ok(iterator) = client.shard_iterator(&arn, &shard, &Start::Latest).await else { return };
+    let Ok(iterator) = client.iterator(&arn, &shard, &Start::Latest).await else { return };
     let issued = (asked, now());
     let most_ms = *cast.random.pick(&[MINUTE_MS, 15 * MINUTE_MS, 16 * MINUTE_MS, 120 * MINUTE_MS]);
     let until = now() + 1_000 * cast.random.between(most_ms * 9 / 10, most_ms);
@@ -130,9 +133,9 @@ async fn keep_iterator(cast: &mut Cast, client: &Client) {
         tokio::time::sleep(left.min(Duration::from_millis(MINUTE_MS))).await;
     }
     let begun = now();
-    let expired = match client.get_records(&iterator, 1).await {
+    let expired = match client.records(&iterator, 1).await {
         Ok(_) => false,
-        Err(error) if error.reason() == "TrimmedDataAccessException" => false,
+        Err(error) if is_trimmed(&error) => false,
         Err(error) if error.reason() == "ExpiredIteratorException" => true,
         Err(error) => return tracing::debug!(%error, "an iterator was not used"),
     };

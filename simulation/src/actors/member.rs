@@ -1,15 +1,22 @@
 //! A member of a consumer: it joins and leaves, acknowledges late or not at all, and joins again.
 
-use std::time::Duration;
+use std::{convert::Infallible, pin::pin, time::Duration};
 
+use futures::future::{Either, select};
 use watertable_client::{Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer};
-use watertable_core::stream::{ShardId, StreamArn};
+use watertable_wire::rpc::wire::v1::consumer_shard::Phase;
 
-use super::Cast;
+use super::{
+    Cast,
+    progress::{DescribedShard, note_shards, shard_name},
+};
 use crate::{
     actors::stage::{Stage, now, table_name},
-    history::{Key, LagReport, Receipt, Received, Receiver},
+    history::{Key, LagReport, Loss, Micros, Notice, Receipt, Received, Receiver},
 };
+
+/// While it takes part, a member asks for its consumer's positions so many times in a retention.
+const LOOKS_PER_RETENTION: u64 = 4;
 
 /// How a member behaves: see `Role::Member`.
 #[derive(Clone, Copy)]
@@ -31,7 +38,14 @@ pub async fn consume(mut cast: Cast, consumer: u64, habits: Habits) {
         })
     });
     while cast.shared.stage() < Stage::Judged {
-        if let Err(error) = take_part(&mut cast, &client, &name, receiver, habits).await {
+        let watcher = Cast { table, ..Cast::aside(&cast.shared, cast.seed, "watcher") };
+        let taken = {
+            let taking_part = pin!(take_part(&mut cast, &client, &name, receiver, habits));
+            let Either::Left((taken, _)) =
+                select(taking_part, pin!(watch(&watcher, &client, &name, receiver))).await;
+            taken
+        };
+        if let Err(error) = taken {
             tracing::debug!(member = cast.number, %error, "a member is interrupted");
         }
         cast.pause(habits.pace_ms.max(100)).await;
@@ -39,6 +53,18 @@ pub async fn consume(mut cast: Cast, consumer: u64, habits: Habits) {
             cast.stay_away(habits.absence_ms).await;
             ask_for_lag(&cast, &client, &name, receiver).await;
         }
+    }
+}
+
+/// Asks for the consumer's positions now and then, if records are trimmed in this run. They show which gaps are false.
+async fn watch(cast: &Cast, client: &Client, name: &str, receiver: usize) -> Infallible {
+    let retention_ms = cast.shared.plan().tables[cast.table].retention_ms;
+    if retention_ms == 0 {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(Duration::from_millis(retention_ms / LOOKS_PER_RETENTION)).await;
+        ask_for_lag(cast, client, name, receiver).await;
     }
 }
 
@@ -55,10 +81,24 @@ async fn ask_for_lag(cast: &Cast, client: &Client, name: &str, receiver: usize) 
             .all(|shard| shard.lag_millis.is_some())
             .then_some(consumer.lag_millis),
         is_at_risk: Some(consumer.at_risk),
-        has_lost: consumer.gap,
     };
     tracing::debug!(member = cast.number, ?report, shards = ?consumer.shards, "the lag of a consumer");
-    cast.shared.history(|history| history.receivers[receiver].reports.push(report));
+    let shards = || consumer.shards.iter().chain(&consumer.later_shards);
+    let described = shards().map(|shard| DescribedShard {
+        id: &shard.shard_id,
+        sequence_number: shard.sequence_number.as_deref(),
+        is_done: shard.phase() == Phase::Done,
+        has_gap: shard.gap,
+    });
+    cast.shared.history(|history| {
+        let receiver = &mut history.receivers[receiver];
+        receiver.reports.push(report);
+        note_shards(receiver, asked, described);
+        // Any gap of the description may also stand for a stream that has disappeared.
+        if consumer.gap {
+            receiver.losses.push(Loss { asked, told: now(), notice: Notice::Unnamed });
+        }
+    });
 }
 
 /// Takes part for a while, or until the run is over.
@@ -109,7 +149,7 @@ async fn take_part(
             }
             Some(Consumed::Assigned(_) | Consumed::Revoked(_)) => {}
             Some(Consumed::Batch(batch)) => {
-                note(cast, receiver, &batch);
+                note(cast, receiver, begun, &batch);
                 if cast.goes_on() {
                     cast.pause(pace_ms).await;
                 }
@@ -126,14 +166,15 @@ async fn leave(cast: &mut Cast, consumption: Consumption) {
     }
 }
 
-fn note(cast: &Cast, receiver: usize, batch: &ConsumedBatch) {
+/// Notes a batch of a call that began at a time.
+fn note(cast: &Cast, receiver: usize, asked: Micros, batch: &ConsumedBatch) {
+    let shard = shard_name(cast.table, &batch.shard_id);
+    let arn = shard.arn.clone();
     if batch.gap {
         tracing::debug!(member = cast.number, shard = batch.shard_id, "a gap");
-        cast.shared.history(|history| history.receivers[receiver].gaps.push(now()));
+        let loss = Loss { asked, told: now(), notice: Notice::Batch(shard) };
+        cast.shared.history(|history| history.receivers[receiver].losses.push(loss));
     }
-    // A consumer's id of a shard stands for all its rollovers, so only its stream is noted.
-    let stream_ms = ShardId::parse(&batch.shard_id).expect("it is an id").created_ms;
-    let arn = StreamArn { table: table_name(cast.table), stream_ms }.to_string();
     let received = batch.records.iter().map(|record| Received {
         arn: arn.clone(),
         key: Key::of(cast.table, &record.keys).expect("records have the keys of their table"),

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -18,7 +18,7 @@ use watertable_engine::node;
 
 use crate::{
     history::{Age, Call, History, Key, Micros, Operation, Reason, Refusal, TableStory, show},
-    plan::{CLIENT_HOSTS, Plan},
+    plan::{CLIENT_HOSTS, FaultKind, Plan},
     world::{
         health::{Majorities, Majority},
         machine::{self, Order, elapsed, lock},
@@ -77,6 +77,10 @@ struct Inner {
     orders: Mutex<Vec<Order>>,
     /// Whether clients should only read for now.
     lull: AtomicBool,
+    /// Whether a fault is about to begin, or has just begun or ended.
+    burst: AtomicBool,
+    /// The faults that last, each with the time when it began.
+    faults: Mutex<Vec<(Duration, FaultKind)>>,
     /// The client of the writers of each host, if they share one.
     clients: [OnceLock<Client>; CLIENT_HOSTS],
 }
@@ -130,6 +134,8 @@ impl Shared {
             to_remove: Mutex::default(),
             orders: Mutex::default(),
             lull: AtomicBool::new(false),
+            burst: AtomicBool::new(false),
+            faults: Mutex::default(),
             clients: Default::default(),
         }))
     }
@@ -147,6 +153,20 @@ impl Shared {
     /// Sets whether clients should only read for now.
     pub fn set_lull(&self, lull: bool) {
         self.0.lull.store(lull, Ordering::Relaxed);
+    }
+
+    /// Whether a fault is about to begin, or has just begun or ended.
+    pub fn is_burst(&self) -> bool {
+        self.0.burst.load(Ordering::Relaxed)
+    }
+
+    pub fn set_burst(&self, is_burst: bool) {
+        self.0.burst.store(is_burst, Ordering::Relaxed);
+    }
+
+    /// The faults that last, each with the time when it began.
+    pub fn faults(&self) -> MutexGuard<'_, Vec<(Duration, FaultKind)>> {
+        lock(&self.0.faults)
     }
 
     /// The current stage.
@@ -272,6 +292,7 @@ impl Shared {
             "TrimmedDataAccessException" => Reason::Trimmed,
             "ExpiredIteratorException" => Reason::Expired,
             _ if error.is_not_found() => Reason::Missing,
+            _ if error.to_string().contains("must not be in the future") => Reason::Future,
             _ => Reason::Other,
         };
         let Asked { client, what, table, arn, age } = asked;

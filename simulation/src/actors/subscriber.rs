@@ -4,82 +4,93 @@ use std::{collections::BTreeMap, time::Duration};
 
 use watertable_client::{Client, Delivery, Error, Start};
 
-use super::{
-    Cast,
-    reader::{began, note},
-};
+use super::{Cast, iterators::is_trimmed, reader, session::SessionLog};
 use crate::{
-    actors::stage::{Asked, now},
-    history::{Age, Key, Reading},
+    actors::stage::{Active, now},
+    history::{Began, Protocol, SessionEvent},
 };
 
-/// Subscribes to streams of a table, one after another.
-pub async fn follow(mut cast: Cast, pace_ms: u64, stays: bool) {
+/// How long it waits for a delivery before it checks whether to go on, at the default heartbeat.
+const WAIT: Duration = Duration::from_millis(500);
+
+/// How a subscriber behaves: see `Role::Subscriber`.
+#[derive(Clone, Copy)]
+pub struct Habits {
+    pub pace_ms: u64,
+    pub stays: bool,
+}
+
+/// Subscribes to streams of a table, one after another. The last subscription lasts until the run is over.
+pub async fn follow(mut cast: Cast, active: Active, habits: Habits) {
     let client = cast.shared.client(cast.seed);
-    while cast.goes_on() {
-        let number = cast.table;
-        let arn = cast
-            .shared
-            .history(|history| history.tables[number].streams.last().map(|stream| stream.arn.clone()));
-        cast.pause(pace_ms.max(20)).await;
-        if let Some(arn) = arn {
-            subscribe(&mut cast, &client, &arn, pace_ms, stays).await;
+    let mut active = Some(active);
+    while active.is_some() {
+        cast.pause(habits.pace_ms.max(20)).await;
+        let Some(session) = SessionLog::begin(&cast, Began::Horizon) else {
+            active.take_if(|_| !cast.goes_on());
+            continue;
+        };
+        if let Err(error) = subscribe(&mut cast, &client, &session, &mut active, habits).await {
+            session.note_error(&error);
+            if is_trimmed(&error) {
+                session.note(SessionEvent::Gap);
+            }
+            // An error that is no answer leaves the subscriber to begin another session.
+            if is_trimmed(&error) || error.is_not_found() {
+                session.goes_on(&mut active);
+            }
         }
     }
 }
 
-async fn subscribe(cast: &mut Cast, client: &Client, arn: &str, pace_ms: u64, stays: bool) {
+async fn subscribe(
+    cast: &mut Cast,
+    client: &Client,
+    session: &SessionLog,
+    active: &mut Option<Active>,
+    habits: Habits,
+) -> Result<(), Error> {
     let asked = now();
-    let (shared, client_number, table) = (cast.shared.clone(), cast.number, cast.table);
-    let note_asked = |answer: Result<(), &Error>| {
-        let arn = Some(arn);
-        let asked = Asked { client: client_number, what: "a subscription", table, arn, age: Age::Unknown };
-        shared.note_asked(asked, answer);
-    };
-    let subscribed = client.subscribe(arn, Start::TrimHorizon, BTreeMap::new()).await;
-    note_asked(subscribed.as_ref().map(|_| ()));
-    let Ok(mut subscription) = subscribed else { return };
-    let began = began(&Start::TrimHorizon, asked, now());
-    tracing::debug!(reader = cast.number, arn, ?began, "a subscription begins");
+    session.note(SessionEvent::Subscribed);
+    let mut subscription = client.subscribe(&session.arn, Start::TrimHorizon, BTreeMap::new()).await?;
+    cast.shared.history(|history| history.served += 1);
     let mut readings: BTreeMap<String, usize> = BTreeMap::new();
-    let mut newest = BTreeMap::new();
-    let mut rounds_left = if stays { u64::MAX } else { cast.random.between(5, 200) };
-    while cast.goes_on() && rounds_left > 0 {
-        rounds_left -= 1;
-        let look = Duration::from_millis(500);
-        let Ok(delivery) = tokio::time::timeout(look, subscription.next_delivery()).await else { continue };
-        let (shard, records, ended) = match delivery {
-            Ok(Some(Delivery::Records(shard, records))) => (shard, records, false),
-            Ok(Some(Delivery::ShardEnd(shard))) => (shard, Vec::new(), true),
-            Ok(Some(Delivery::Idle(_))) => continue,
-            Ok(None) => return,
-            Err(error) => {
-                note_asked(Err(&error));
-                tracing::debug!(reader = cast.number, %error, "a subscription was interrupted");
-                return;
+    let mut rounds_left = if habits.stays { u64::MAX } else { cast.random.between(5, 200) };
+    let mut has_caught_up = false;
+    let wait = cast.shared.plan().scaled(WAIT);
+    while session.goes_on(active) && (rounds_left > 0 || active.is_none()) {
+        rounds_left = rounds_left.saturating_sub(1);
+        let delivery = match tokio::time::timeout(wait, subscription.next_delivery()).await {
+            Ok(Ok(delivery)) => delivery,
+            // The subscription that lasts to the end tries again by itself.
+            Ok(Err(Error::Unavailable(_) | Error::Unknown(_) | Error::Fatal(_))) if active.is_none() => {
+                continue;
             }
+            Ok(Err(error)) => return Err(error),
+            Err(_) => continue,
         };
-        let reading = *readings.entry(shard.to_string()).or_insert_with(|| {
-            let (reader, arn, shard) = (cast.number, arn.to_owned(), shard.to_string());
-            let (began, records, empties) = (began.clone(), Vec::new(), Vec::new());
-            let reading = Reading { reader, arn, shard, began, records, empties, ended: None };
-            cast.shared.history(|history| {
-                history.readings.push(reading);
-                history.readings.len() - 1
-            })
-        });
-        for record in &records {
-            let number = &record.sequence_number;
-            let before = newest.insert(Key::of(table, &record.keys), number.clone());
-            assert!(
-                before.as_ref() < Some(number),
-                "a subscription shows record {number} after {before:?} of its item"
-            );
+        if let Some(Delivery::Records(_, records)) = &delivery {
+            session.note_records(records);
         }
-        note(cast, reading, records);
-        if ended {
+        if !has_caught_up && (subscription.caught_up() || delivery.is_none()) {
+            has_caught_up = true;
+            session.note(SessionEvent::CaughtUp { asked, fixed: now() });
+        }
+        let (shard, records, has_ended) = match delivery {
+            Some(Delivery::Records(shard, records)) => (shard, records, false),
+            Some(Delivery::ShardEnd(shard)) => (shard, Vec::new(), true),
+            Some(Delivery::Idle(_)) => continue,
+            None => break,
+        };
+        let begin = || reader::begin(cast, &session.arn, &shard, Began::Horizon, Protocol::Grpc);
+        let reading = *readings.entry(shard.to_string()).or_insert_with(begin);
+        reader::note(cast, reading, records);
+        if has_ended {
             cast.shared.history(|history| history.readings[reading].ended = Some(now()));
         }
-        cast.pause(pace_ms).await;
+        if cast.goes_on() {
+            cast.pause(habits.pace_ms).await;
+        }
     }
+    Ok(())
 }

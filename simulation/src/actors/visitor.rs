@@ -1,18 +1,17 @@
-//! A client that knows only one node, as behind a load balancer. It checks two things.
+//! A client that knows only one node, as behind a load balancer.
 //!
-//! - `served`: a partition with a healthy majority takes a write through any node that is one of its
-//!   [entrances](crate::world::health::Majority::entrances), within 5 seconds, and the write's record is readable there within
-//!   5 more. The time starts again with each fault that begins or ends.
-//! - `honest`: a node through which a partition takes no write for 6 seconds does not say all that time that all is well,
-//!   or only that requests are throttled.
+//! It checks `served`: a partition with a healthy majority takes a write through any node that is one of its
+//! [entrances](crate::world::health::Majority::entrances), within 5 seconds, and the write's record is readable there within
+//! 5 more. The time starts again with each fault that begins or ends. Meanwhile, an `inspector` checks the status.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::future::{Either, select};
 use watertable_client::{Client, Error, Options, Partition, Start};
-use watertable_wire::rpc::wire::v1::{Finding, Health, Severity};
 
 use super::{
     Cast,
+    inspector::{Inspector, inspect_nodes},
     prober::{ATTEMPT, SERVED, for_each_partition},
     sdk::put_somewhere,
     stage::{Shared, Stage},
@@ -25,14 +24,15 @@ use crate::{
     },
 };
 
-/// How long writes may fail while the health names no fault.
-const HONEST: Duration = Duration::from_secs(6);
+/// How long a write is tried that need not succeed: long enough for the inspector to judge the status meanwhile.
+const HOPELESS: Duration = Duration::from_secs(11);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Visits a random node for each partition, again and again.
 pub async fn visit(cast: Cast, pace_ms: u64) {
-    for_each_partition(cast, pace_ms, async |cast, partition, key| {
+    let inspecting = inspect_nodes(cast.shared.clone(), cast.seed);
+    let visiting = for_each_partition(cast, pace_ms, async |cast, partition, key| {
         let node = cast.random.below(cast.shared.plan().nodes as u64) as usize;
         let options = Options { seed: Some(cast.random.next()), deadline: ATTEMPT, ..Options::default() };
         let client = Client::connect_over(Arc::new(Network), vec![address(node)], options);
@@ -42,15 +42,8 @@ pub async fn visit(cast: Cast, pace_ms: u64) {
             visit.read(key).await;
         }
         cast.shared.history(|history| history.visits += 1);
-    })
-    .await;
-}
-
-/// Throttling does not count: whatever holds up writes leads to it.
-fn names_a_fault(health: &Health) -> bool {
-    let is_fault =
-        |finding: &Finding| finding.severity() != Severity::Note && !finding.text.contains("throttled");
-    health.state != "ok" && health.findings.iter().any(is_fault)
+    });
+    futures::join!(visiting, inspecting);
 }
 
 struct Visit<'a> {
@@ -73,32 +66,24 @@ impl Visit<'_> {
             self.shared.note_violation("served", what);
             return false;
         }
-        self.shared.stage() == Stage::Acting && (since.is_some() || elapsed() < begun + HONEST + SERVED)
+        self.shared.stage() == Stage::Acting && (since.is_some() || elapsed() < begun + HOPELESS)
     }
 
     /// Returns whether the write is done.
     async fn write(&self, cast: &mut Cast, key: Key) -> bool {
-        let mut well_since = self.begun;
+        let inspector = Inspector::new(&self.shared, self.node, cast.random.next());
         let next = async |tries: u32| {
             if tries > 0 {
-                let health = self.client.cluster_status().await.ok().and_then(|status| status.health);
-                let findings = health.as_ref().map(|health| &health.findings);
-                tracing::debug!(node = self.node, ?findings, "a visitor's write has failed");
-                if health.as_ref().is_none_or(names_a_fault) {
-                    well_since = elapsed();
-                } else if elapsed() > well_since + HONEST {
-                    let group = self.partition.group;
-                    let node = self.node;
-                    let what = format!(
-                        "node {node} (from 0) names no fault, and has served no write to group {group}"
-                    );
-                    self.shared.note_violation("honest", format!("{what} since {well_since:?}"));
-                }
                 tokio::time::sleep(PAUSE).await;
             }
             self.goes_on(self.begun, "has taken no write").then_some(self.node)
         };
-        put_somewhere(cast, key, ATTEMPT, next).await
+        let writing = pin!(put_somewhere(cast, key, ATTEMPT, next));
+        match select(writing, pin!(inspector.watch_failing_write())).await {
+            Either::Left((is_done, _)) => is_done,
+            // The inspector has found a violation. The write must still be noted.
+            Either::Right(((), writing)) => writing.await,
+        }
     }
 
     async fn read(&self, key: Key) {

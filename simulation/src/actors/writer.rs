@@ -1,5 +1,7 @@
 //! Writes and reads items, and notes the results.
 
+use std::time::Duration;
+
 use watertable_client::{Client, Error, Expression, Kind, ReturnValues, WriteOptions, Written};
 use watertable_core::model::{AttributeValue, Item, Number, TableName};
 
@@ -29,24 +31,22 @@ pub async fn write(cast: Cast, pace_ms: u64, operations: u64, pad_bytes: u64, ha
         if !writer.cast.goes_on() {
             return;
         }
-        let key = writer.key();
-        let draw = match habit {
-            _ if writer.cast.shared.is_lull() => writer.cast.random.between(70, 99),
-            Habit::Touches => 100,
-            Habit::Reads if writer.cast.random.percent(80) => writer.cast.random.between(70, 99),
-            Habit::Reads | Habit::Changes | Habit::Transacts => writer.cast.random.below(100),
-        };
-        match draw {
-            0..63 => writer.change(key).await,
-            63..67 => writer.put_own().await,
-            67..70 => writer.batch().await,
-            70..85 => writer.read(key, true).await,
-            85..88 => writer.query(key, true).await,
-            88..91 => writer.query(key, false).await,
-            91..100 => writer.read(key, false).await,
-            _ => writer.touch(key).await,
-        }
+        writer.operate(habit).await;
         writer.cast.pause(pace_ms).await;
+    }
+}
+
+/// Writes and reads at random during the bursts of the run.
+pub async fn write_in_bursts(cast: Cast, pace_ms: u64) {
+    let heartbeat = Duration::from_millis(cast.shared.plan().heartbeat_ms);
+    let mut writer = Writer::new(cast, 20);
+    while writer.cast.goes_on() {
+        if writer.cast.shared.is_burst() {
+            writer.operate(Habit::Changes).await;
+            writer.cast.pause(pace_ms).await;
+        } else {
+            tokio::time::sleep(heartbeat).await;
+        }
     }
 }
 
@@ -58,6 +58,27 @@ impl Writer {
     pub fn new(cast: Cast, pad_bytes: u64) -> Self {
         let (client, table) = (cast.shared.client_of_writer(cast.number, cast.seed), table_name(cast.table));
         Self { cast, client, table, pad_bytes, seen: None, own: Vec::new() }
+    }
+
+    /// Does one random operation.
+    async fn operate(&mut self, habit: Habit) {
+        let key = self.key();
+        let draw = match habit {
+            _ if self.cast.shared.is_lull() => self.cast.random.between(70, 99),
+            Habit::Touches => 100,
+            Habit::Reads if self.cast.random.percent(80) => self.cast.random.between(70, 99),
+            Habit::Reads | Habit::Changes | Habit::Transacts => self.cast.random.below(100),
+        };
+        match draw {
+            0..63 => self.change(key).await,
+            63..67 => self.put_own().await,
+            67..70 => self.batch().await,
+            70..85 => self.read(key, true).await,
+            85..88 => self.query(key, true).await,
+            88..91 => self.query(key, false).await,
+            91..100 => self.read(key, false).await,
+            _ => self.touch(key).await,
+        }
     }
 
     pub fn sorted(&self) -> bool {

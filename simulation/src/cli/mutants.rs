@@ -2,43 +2,49 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    io::{self, Write},
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::Args;
 
-use super::{Children, Job, Output, mutants_report::Report, progress};
+use super::{
+    Children, Job, KILLER, Output,
+    kill_rates::{self, KillRate},
+    mutants_report::Report,
+    progress,
+};
 use crate::{
     plan::{Scenario, same_race},
     runner::{
         child::{self, Ended, Failure, Program, now},
         journal::Journal,
-        mutant::{self, Catch, End, Mutant, Tried, UnitTest},
+        killers::{self, Killer},
+        mutant::{self, Catch, End, FOLDER, Mutant, Tried, UnitTest},
         pool,
         scratch::{Scratch, Workspace},
         seeds::Seeds,
         switches::Switches,
     },
+    world::machine::lock,
 };
 
-/// The folder of the mutants in the workspace.
-const FOLDER: &str = "simulation/mutants";
-/// The run that catches each mutant, in the workspace.
-const KILLERS: &str = "simulation/killers.json";
-
-/// The names of runs, by the names of mutants.
-type Killers = BTreeMap<String, String>;
+/// The recorded runs, by the names of their mutants.
+type Killers = BTreeMap<String, Killer>;
 
 /// Break the product on purpose, one way at a time, in a copy of the workspace, and see that a run shows it: the one that
-/// `simulation/killers.json` names, or else a plan of the corpus or a seed. What the workspace holds now is copied,
-/// committed or not; the mutants are in `simulation/mutants`. Exit code 1: a mutant was not caught, or a run fails without
+/// `simulation/killers.jsonl` has, or else a plan of the corpus or a seed. What the workspace holds now is copied,
+/// committed or not; the mutants are in `simulation/mutants`. Exit code 1: a mutant was not caught by an invariant that it expects, or a run fails without
 /// any; 2: one does not fit or does not compile.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  simulation mutants\n  \
                   simulation mutants --only raft-lease-too-long --seeds 0..1000 --record\n  \
+                  simulation mutants --kill-rates --seeds 7000..7020\n  \
                   simulation mutants --journal mutants.jsonl --output json")]
 pub struct Mutants {
     /// Only this one; may be given several times.
@@ -50,6 +56,9 @@ pub struct Mutants {
     /// Record the runs that catch the mutants.
     #[arg(long)]
     record: bool,
+    /// Instead, run all of the seeds with each central mutant, or with those of `--only`, and count how many catch it.
+    #[arg(long, conflicts_with_all = ["record", "journal"])]
+    kill_rates: bool,
     /// Note each result in this file, and take those that are there without trying the mutants again.
     #[arg(long, value_name = "FILE")]
     journal: Option<PathBuf>,
@@ -61,6 +70,9 @@ pub struct Mutants {
     /// How the report looks; JSON is a line for each mutant as soon as it is done.
     #[arg(long, default_value = "table")]
     output: Output,
+    /// Whether each plan that was tried without a mutant has passed.
+    #[arg(skip)]
+    passing: Mutex<BTreeMap<String, bool>>,
 }
 
 /// What trying a mutant takes.
@@ -85,12 +97,15 @@ impl Mutants {
         let folder = workspace.root.join(FOLDER);
         let mutants = mutant::read_all(&folder, &self.only)?;
         ensure!(!mutants.is_empty(), "there is no mutant in {FOLDER}");
-        let killers = read_killers(&workspace.root)?;
+        let killers = killers::read(&workspace.root)?;
         let directory = self.scratch.clone().unwrap_or_else(|| workspace.target.join("mutants"));
         let scratch = Scratch::make(&workspace.root, &directory)?;
         eprintln!("building one program with all mutants, in {}", directory.display());
         // With `--only`, too: then the last build stays valid.
         let without = self.build(&scratch, &mutant::read_all(&folder, &[])?)?;
+        if self.kill_rates {
+            return self.count_kills(&mutants, &without);
+        }
         let journal = Journal::open(self.journal.as_deref(), &without)?;
         let tools = Tools { scratch, without, journal };
 
@@ -113,7 +128,7 @@ impl Mutants {
                 bar.suspend(|| eprintln!("{}", tried.line()));
                 bar.inc(1);
                 if shown.is_ok() {
-                    shown = self.show(&workspace.root, &tried);
+                    shown = self.show(&workspace.root, &killers, &tried);
                 }
                 report.add(mutant, tried, killers.get(&mutant.name).filter(|_| !self.record));
             },
@@ -128,11 +143,18 @@ impl Mutants {
     }
 
     /// Records and prints a result, as far as the flags ask for it.
-    fn show(&self, root: &Path, tried: &Tried) -> anyhow::Result<()> {
-        if let (true, End::Caught(catch)) = (self.record, &tried.end) {
-            let mut killers = read_killers(root)?;
-            killers.insert(tried.mutant.clone(), catch.run.clone());
-            fs::write(root.join(KILLERS), serde_json::to_string_pretty(&killers)? + "\n").context(KILLERS)?;
+    fn show(&self, root: &Path, killers: &Killers, tried: &Tried) -> anyhow::Result<()> {
+        if let End::Caught(catch @ Catch { expected: true, .. }) = &tried.end
+            && self.record
+        {
+            let plan = match killers.get(&tried.mutant).filter(|_| catch.run.starts_with(KILLER)) {
+                Some(killer) => killer.plan.clone(),
+                None => Job::named(&catch.run)?.into_plan(),
+            };
+            killers::record(
+                root,
+                Killer { mutant: tried.mutant.clone(), invariant: catch.invariant.clone(), plan },
+            )?;
         }
         if self.output == Output::Json {
             tried.print_json()?;
@@ -190,7 +212,7 @@ impl Mutants {
     fn search(
         &self,
         mutant: &Mutant,
-        killer: Option<&String>,
+        killer: Option<&Killer>,
         without: &Program,
         at_once: usize,
     ) -> anyhow::Result<Tried> {
@@ -198,19 +220,9 @@ impl Mutants {
         let with = Program { mutant: mutant.name.clone(), ..without.clone() };
         let caught = AtomicBool::new(false);
         let work = |job: Job| {
-            let timeout = self.children.timeout(job.scenario());
-            let Ended { outcome, mut failure, .. } = child::run_in(&with, job.work(), timeout)?;
-            // Without a verdict, the machine may have been too slow, or have killed the process.
-            if outcome.is_none() {
-                let first = failure.filter(|it| it.violation.invariant != "timeout");
-                let again = first.as_ref().map(|_| child::run_in(&with, job.work(), timeout)).transpose()?;
-                failure = again
-                    .and_then(|again| again.failure)
-                    .filter(|it| first.is_some_and(|first| first.is_like(it)));
-            }
-            let anyway = failure.is_some() && child::run_in(without, job.work(), timeout)?.failure.is_some();
-            caught.fetch_or(failure.is_some() && !anyway, Ordering::Relaxed);
-            anyhow::Ok(Ran { run: job.name(), failure, anyway })
+            let ran = self.run_with(&with, without, &job)?;
+            caught.fetch_or(ran.failure.is_some() && !ran.anyway, Ordering::Relaxed);
+            anyhow::Ok(ran)
         };
         let mut tried =
             Tried { mutant: mutant.name.clone(), end: End::Missed, seeds: 0, fail_anyway: 0, seconds: 0.0 };
@@ -224,14 +236,11 @@ impl Mutants {
                 tried.end = End::Caught(Catch::new(mutant, run, failure));
             }
         };
-        let killer = killer.map(|name| Job::named(name)).transpose()?;
-        let race = match killer {
-            Some(Job::Seed(seed, Scenario::Races)) => Some(seed),
-            _ => None,
-        };
         if let Some(killer) = killer {
-            count(work(killer)?);
+            count(work(Job::Known(format!("{KILLER}{}", mutant.name), killer.plan.clone().into()))?);
         }
+        let race =
+            killer.filter(|killer| killer.plan.scenario == Scenario::Races).map(|killer| killer.plan.seed);
         let same_race =
             race.into_iter().flat_map(|seed| self.seeds.iter().map(move |round| same_race(seed, round)));
         let mut known = Job::corpus()?.into_iter().filter(|known| known.scenario() == mutant.scenario);
@@ -245,28 +254,61 @@ impl Mutants {
         pool::each(at_once, next, work, count)?;
         Ok(Tried { seconds: (now() - started).as_secs_f64(), ..tried })
     }
-}
 
-fn read_killers(root: &Path) -> anyhow::Result<Killers> {
-    let killers: Killers =
-        serde_json::from_slice(&fs::read(root.join(KILLERS)).context(KILLERS)?).context(KILLERS)?;
-    for (mutant, run) in &killers {
-        Job::named(run).with_context(|| format!("{KILLERS}: {mutant}: {run}"))?;
+    /// Runs a job with a mutant, and if that fails, without it, too.
+    fn run_with(&self, with: &Program, without: &Program, job: &Job) -> anyhow::Result<Ran> {
+        let timeout = self.children.timeout(job.scenario());
+        let Ended { outcome, mut failure, .. } = child::run_in(with, job.work(), timeout)?;
+        // Without a verdict, the machine may have been too slow, or have killed the process.
+        if outcome.is_none() {
+            let first = failure.filter(|first| first.violation.invariant != "timeout");
+            let again = first.as_ref().map(|_| child::run_in(with, job.work(), timeout)).transpose()?;
+            let again = again.and_then(|again| again.failure);
+            failure = again.filter(|again| first.is_some_and(|first| first.is_like(again)));
+        }
+        let anyway = failure.is_some() && !self.passes(without, job)?;
+        Ok(Ran { run: job.name(), failure, anyway })
     }
-    Ok(killers)
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Whether a job passes without any mutant. Many mutants share their runs, so each plan is run only once for that.
+    fn passes(&self, without: &Program, job: &Job) -> anyhow::Result<bool> {
+        let key = match job {
+            Job::Known(_, plan) => serde_json::to_string(plan)?,
+            Job::Seed(..) => job.name(),
+        };
+        if let Some(passes) = lock(&self.passing).get(&key) {
+            return Ok(*passes);
+        }
+        let passes =
+            child::run_in(without, job.work(), self.children.timeout(job.scenario()))?.failure.is_none();
+        lock(&self.passing).insert(key, passes);
+        Ok(passes)
+    }
 
-    /// If this fails, run `simulation mutants --only NAME --record`, or remove the line of a mutant that is gone.
-    #[test]
-    fn every_mutant_has_a_killer_or_names_a_test() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("it is a member");
-        let mutants = mutant::read_all(&root.join(FOLDER), &[]).expect("they are well formed");
-        let untested = mutants.into_iter().filter(|mutant| mutant.test.is_none()).map(|mutant| mutant.name);
-        let killers = read_killers(root).expect("they are well formed");
-        assert_eq!(Vec::from_iter(killers.into_keys()), Vec::from_iter(untested));
+    /// Prints how many of the seeds catch each mutant. Returns whether no seed fails without a mutant.
+    fn count_kills(&self, mutants: &[Mutant], without: &Program) -> anyhow::Result<bool> {
+        let mut rates = Vec::new();
+        for mutant in mutants.iter().filter(|mutant| mutant.central || !self.only.is_empty()) {
+            let with = Program { mutant: mutant.name.clone(), ..without.clone() };
+            let mut rate = KillRate::new(mutant);
+            let mut jobs = self.seeds.iter().map(|seed| Job::Seed(seed, mutant.scenario));
+            let count =
+                |ran: Ran| rate.count(ran.failure.map(|failure| failure.violation.invariant), ran.anyway);
+            pool::each(
+                self.children.jobs(),
+                || jobs.next(),
+                |job| self.run_with(&with, without, &job),
+                count,
+            )?;
+            match self.output {
+                Output::Table => eprintln!("{}", rate.row().join(": ")),
+                Output::Json => writeln!(io::stdout(), "{}", serde_json::to_string(&rate)?)?,
+            }
+            rates.push(rate);
+        }
+        if self.output == Output::Table {
+            kill_rates::print_table(&rates)?;
+        }
+        Ok(rates.iter().all(|rate| rate.fail_anyway == 0))
     }
 }

@@ -4,8 +4,10 @@ use std::io::{self, Write};
 
 use comfy_table::{CellAlignment, Table, presets::NOTHING};
 
+use super::KILLER;
 use crate::runner::{
     child::first_line,
+    killers::Killer,
     mutant::{Catch, End, Mutant, Tried},
 };
 
@@ -42,16 +44,17 @@ pub struct Report {
     tried: Vec<Tried>,
     /// Name and bug of each mutant that was not caught.
     missed: Vec<(String, String)>,
-    /// How many mutants were caught by another run than the recorded one.
+    /// How many mutants were caught by another run or another invariant than the recorded one.
     outdated: usize,
     pub seconds: f64,
 }
 
 impl Report {
     /// `killer`: the run that is on record for the mutant.
-    pub fn add(&mut self, mutant: &Mutant, tried: Tried, killer: Option<&String>) {
+    pub fn add(&mut self, mutant: &Mutant, tried: Tried, killer: Option<&Killer>) {
         if let (End::Caught(catch), Some(killer)) = (&tried.end, killer) {
-            self.outdated += usize::from(catch.run != *killer);
+            self.outdated +=
+                usize::from(!catch.run.starts_with(KILLER) || catch.invariant != killer.invariant);
         }
         if tried.end == End::Missed {
             self.missed.push((mutant.name.clone(), mutant.bug.clone()));
@@ -59,9 +62,11 @@ impl Report {
         self.tried.insert(self.tried.partition_point(|other| other.mutant < tried.mutant), tried);
     }
 
-    /// Whether all mutants were caught, and no run failed without one.
+    /// Whether all mutants were caught by an invariant that they expect, and no run failed without one.
     pub fn is_good(&self) -> bool {
-        self.missed.is_empty() && self.tried.iter().all(|tried| tried.fail_anyway == 0)
+        let is_unexpected = |tried: &Tried| matches!(tried.end, End::Caught(Catch { expected: false, .. }));
+        self.missed.is_empty()
+            && self.tried.iter().all(|tried| tried.fail_anyway == 0 && !is_unexpected(tried))
     }
 
     pub fn print_table(&self) -> anyhow::Result<()> {
@@ -116,7 +121,11 @@ impl Report {
             writeln!(out, "{anyway} runs fail without any mutant, too")?;
         }
         if self.outdated > 0 {
-            writeln!(out, "{} recorded runs no longer catch their mutants: use --record", self.outdated)?;
+            writeln!(
+                out,
+                "{} recorded runs no longer catch their mutants as recorded: use --record",
+                self.outdated
+            )?;
         }
         for (name, bug) in &self.missed {
             writeln!(out, "not caught: {name}: {bug}")?;
@@ -128,7 +137,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Scenario;
+    use crate::plan::{Plan, Scenario};
 
     fn tried(name: &str, end: End) -> Tried {
         let mutant = name.to_owned();
@@ -152,10 +161,13 @@ mod tests {
                 bug: "It is wrong.".to_owned(),
                 expected: Vec::new(),
                 scenario: Scenario::Short,
+                central: false,
                 test: None,
                 edits: Vec::new(),
             };
-            report.add(&mutant, tried(name, end.clone()), Some(&"short 3".to_owned()));
+            let plan = Plan::from_seed(3, Scenario::Short);
+            let killer = Killer { mutant: mutant.name.clone(), invariant: "gapless".to_owned(), plan };
+            report.add(&mutant, tried(name, end.clone()), Some(&killer));
         }
         report
     }
@@ -168,10 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn it_is_good_if_all_are_caught_and_nothing_fails_without_them() {
-        assert!(report(&[("a", caught()), ("b", End::Tested("t".to_owned()))]).is_good());
-        assert!(!report(&[("a", caught()), ("b", End::Missed)]).is_good());
-        let mut failing = report(&[("a", caught())]);
+    fn it_is_good_if_all_are_caught_as_expected_and_nothing_fails_without_them() {
+        let End::Caught(unexpected) = caught() else { unreachable!() };
+        let expected = End::Caught(Catch { expected: true, ..unexpected });
+        assert!(report(&[("a", expected.clone()), ("b", End::Tested("t".to_owned()))]).is_good());
+        assert!(!report(&[("a", expected.clone()), ("b", End::Missed)]).is_good());
+        assert!(!report(&[("a", caught())]).is_good());
+        let mut failing = report(&[("a", expected)]);
         failing.tried[0].fail_anyway = 1;
         assert!(!failing.is_good());
     }
@@ -186,7 +201,7 @@ b          -          -         -           18       31
 long-name  timeout    no        short 17    18       31
 
 1 of 2 caught, 0 by what was expected, in 60 s
-1 recorded runs no longer catch their mutants: use --record
+1 recorded runs no longer catch their mutants as recorded: use --record
 not caught: b: It is wrong.
 ";
         assert_eq!(String::from_utf8_lossy(&text), expected);

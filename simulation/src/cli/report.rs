@@ -14,6 +14,7 @@ use crate::{
         child::{Failure, first_line, scenario_name},
         coverage::{Coverage, Hits, Judgement},
     },
+    verdict::Outcome,
 };
 
 /// A seed that failed.
@@ -66,6 +67,33 @@ impl Failed {
     }
 }
 
+/// What runs have simulated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Work {
+    simulated_seconds: f64,
+    /// Requests for items.
+    requests: f64,
+    faults: f64,
+}
+
+impl Work {
+    pub fn add(&mut self, outcome: &Outcome) {
+        let faults = outcome.marks.0.iter().filter(|(mark, _)| mark.starts_with("fault: "));
+        self.simulated_seconds += outcome.simulated_ms as f64 / 1_000.0;
+        self.requests += outcome.operations as f64;
+        self.faults += faults.map(|(_, count)| count).sum::<u64>() as f64;
+    }
+
+    /// The work in each of so many seconds; `None`: nothing ran.
+    pub fn per(self, seconds: f64) -> Option<Self> {
+        (seconds > 0.0).then(|| Self {
+            simulated_seconds: self.simulated_seconds / seconds,
+            requests: self.requests / seconds,
+            faults: self.faults / seconds,
+        })
+    }
+}
+
 /// The whole report.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
@@ -79,6 +107,9 @@ pub struct Report {
     pub seeds_per_second: f64,
     pub simulated_hours: f64,
     pub operations: u64,
+    /// The processor time of the runs. Those that the journal had already count neither here nor in the rates.
+    pub cpu_seconds: f64,
+    pub per_cpu_second: Option<Work>,
     pub failures: Vec<Failed>,
     pub marks: BTreeMap<String, Hits>,
     /// Whether enough seeds ran to judge the marks.
@@ -146,6 +177,13 @@ impl Report {
             self.simulated_hours,
             self.operations,
         )?;
+        if let Some(Work { simulated_seconds, requests, faults }) = self.per_cpu_second {
+            writeln!(
+                out,
+                "for each of {:.0} CPU-seconds: {simulated_seconds:.1} simulated seconds, {requests:.0} requests, {faults:.2} faults",
+                self.cpu_seconds
+            )?;
+        }
         if self.earlier > 0 {
             writeln!(out, "{} of them had passed earlier, by the journal", self.earlier)?;
         }
@@ -206,7 +244,17 @@ mod tests {
             file: "a.json".to_owned(),
             replay: "simulation replay a.json".to_owned(),
         });
-        let report = Report { failed: 1, failures: vec![failed], not_started: 5, ..report(3) };
+        let mut done = Work::default();
+        let marks = Marks([("fault: kill".to_owned(), 3), ("path: snapshot".to_owned(), 7)].into());
+        done.add(&Outcome { marks, simulated_ms: 30_000, operations: 800, ..Outcome::default() });
+        let report = Report {
+            failed: 1,
+            failures: vec![failed],
+            not_started: 5,
+            cpu_seconds: 4.0,
+            per_cpu_second: done.per(4.0),
+            ..report(3)
+        };
         let mut text = Vec::new();
         report.write_table(&mut text).expect("memory does not fail");
         let expected = "MARK            SEEDS  TOTAL
@@ -214,6 +262,7 @@ fault: crash        0      0
 path: snapshot      1      7
 
 3 passed, 1 failed in 2.0 s: 0.0 seeds/s, 0.00 simulated hours, 0 operations
+for each of 4 CPU-seconds: 7.5 simulated seconds, 200 requests, 0.75 faults
 the time was over before 5 seeds were started
 never exercised, though it must be: fault: crash
 

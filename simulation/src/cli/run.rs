@@ -6,8 +6,8 @@ use clap::Args;
 use indicatif::ProgressBar;
 
 use super::{
-    Children, Job, Output, minutes, progress, replay_corpus, replay_file, replay_seed,
-    report::{Failed, Report, Smaller},
+    Children, Job, Output, minutes, progress, replay_file, replay_known, replay_seed,
+    report::{Failed, Report, Smaller, Work},
     shrink::plan_file,
 };
 use crate::{
@@ -89,6 +89,7 @@ impl Run {
         let mut coverage = Coverage::new(required);
         let mut report = Report::default();
         let mut simulated_ms = 0;
+        let mut done = Work::default();
         let journal = Journal::<Outcome>::open(self.journal.as_deref(), &Program::this()?)?;
         let started = now();
         let until = self.minutes.map(|minutes| started + minutes);
@@ -112,7 +113,11 @@ impl Run {
                 simulated_ms += outcome.simulated_ms;
                 report.operations += outcome.operations;
             }
-            report.earlier += u64::from(journal.earlier(&job.name()).is_some());
+            let is_earlier = journal.earlier(&job.name()).is_some();
+            report.earlier += u64::from(is_earlier);
+            if let Some(outcome) = ended.outcome.as_ref().filter(|_| !is_earlier) {
+                done.add(outcome);
+            }
             self.count(&mut report, &bar, job, ended);
             bar.inc(1);
         })?;
@@ -123,6 +128,8 @@ impl Run {
         report.seconds = (now() - started).as_secs_f64();
         report.seeds_per_second = (ran - report.earlier) as f64 / report.seconds;
         report.simulated_hours = simulated_ms as f64 / 3_600_000.0;
+        report.cpu_seconds = child::cpu_time().as_secs_f64();
+        report.per_cpu_second = done.per(report.cpu_seconds);
         report.judge(&coverage, required, self.judge_coverage);
         Ok(report)
     }
@@ -134,7 +141,7 @@ impl Run {
         };
         report.failed += 1;
         let (plan, replay) = match job {
-            Job::Known(line, plan) => (*plan, replay_corpus(line)),
+            Job::Known(name, plan) => (*plan, replay_known(&name)),
             Job::Seed(seed, scenario) => (Plan::from_seed(seed, scenario), replay_seed(seed, scenario)),
         };
         let failed = Failed::new(plan, failure, replay);

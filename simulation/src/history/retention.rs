@@ -1,4 +1,6 @@
-//! The retention of a table, which may be changed once in a run.
+//! The retention of a table, which may be changed once in a run, and when trimming may pause.
+
+use std::collections::BTreeMap;
 
 use super::{Micros, NEVER, TableStory};
 
@@ -19,6 +21,15 @@ pub struct Period {
     pub from: Micros,
     pub until: Micros,
     pub retention: Micros,
+}
+
+/// The periods that decide how late a record may be trimmed. Each is a pair of times: from, until.
+#[derive(Clone, Debug, Default)]
+pub struct Trimming {
+    /// For each partition: when it had no reason to pause, under the same leaders.
+    pub unhindered: BTreeMap<u64, Vec<(Micros, Micros)>>,
+    /// When a node may not have measured the clock of another yet. It then allows for the largest difference.
+    pub unmeasured_clocks: Vec<(Micros, Micros)>,
 }
 
 impl TableStory {

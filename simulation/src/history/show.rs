@@ -35,6 +35,18 @@ pub fn image(image: Option<Option<&Item>>) -> String {
     image.map_or_else(|| "hidden".to_owned(), item)
 }
 
+/// A duration for people, in its two largest units.
+pub fn duration(ms: u64) -> String {
+    let minutes = (ms + 30_000) / 60_000;
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..120_000 => format!("{} s", (ms + 500) / 1_000),
+        _ if minutes < 60 => format!("{minutes} min"),
+        _ if minutes.is_multiple_of(60) => format!("{} h", minutes / 60),
+        _ => format!("{} h {} min", minutes / 60, minutes % 60),
+    }
+}
+
 /// A key.
 pub fn key(key: &Key) -> String {
     format!("table {} key k{}/{}", key.table, key.id, key.at)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use watertable_client::{Record, SequenceNumber};
 
-use super::{Began, Found, History, Key, Micros, NEVER, ShardStory};
+use super::{Began, Found, History, Key, Micros, NEVER, ShardStory, StreamStory};
 use crate::verdict::Records;
 
 /// When a record came and went, by the oracle.
@@ -41,11 +41,15 @@ pub struct Session {
     pub asked: Micros,
     /// What it was told, and when.
     pub events: Vec<(Micros, SessionEvent)>,
+    /// Whether it goes on until the run is over.
+    pub lasts: bool,
 }
 
 /// What the reader of a [`Session`] was told.
 #[derive(Clone, Debug)]
 pub enum SessionEvent {
+    /// It asks for a new subscription.
+    Subscribed,
     /// It got a record.
     Record(Key, SequenceNumber),
     /// Every shard has said that it has no more records.
@@ -59,6 +63,11 @@ pub enum SessionEvent {
     Gap,
     /// An iterator was refused, because records were trimmed. Nothing follows.
     Refused(Position),
+    /// It was told that the stream does not exist. Nothing follows.
+    Missing,
+    /// A listed shard has this parent, which is not listed, and which the reader has not begun. That is the only sign of
+    /// such a gap for iterators. Nothing follows.
+    Orphaned(String),
     /// An iterator got no record, and the end of its shard. Just before, the same node had listed these shards.
     Ended(Position, BTreeSet<String>),
 }
@@ -83,8 +92,6 @@ pub struct LagReport {
     pub lag_ms: Option<u64>,
     /// Whether a consumer is at risk; `None` for a function.
     pub is_at_risk: Option<bool>,
-    /// Whether it said that records are lost.
-    pub has_lost: bool,
 }
 
 impl History {
@@ -100,7 +107,8 @@ impl History {
             + receipts.map(|receipt| receipt.records.len()).sum::<usize>();
         let gaps = self.glances.iter().filter(|glance| matches!(glance.found, Found::Gone)).count()
             + events().filter(|event| matches!(event, SessionEvent::Gap | SessionEvent::Refused(_))).count()
-            + self.receivers.iter().map(|receiver| receiver.gaps.len()).sum::<usize>();
+            + self.readings.iter().filter(|reading| reading.refused.is_some()).count()
+            + self.receivers.iter().map(|receiver| receiver.losses.len()).sum::<usize>();
         Records {
             committed: self.lifetimes.len() as u64,
             shards: streams.map(|stream| stream.shards.len() as u64).sum(),
@@ -109,6 +117,12 @@ impl History {
             trimmed_at_ms: ages_ms.iter().copied().min().zip(ages_ms.iter().copied().max()),
             gaps: gaps as u64,
         }
+    }
+
+    /// A shard as the oracle knows it, and its stream.
+    pub fn find_shard(&self, arn: &str, id: &str) -> Option<(&StreamStory, &ShardStory)> {
+        let stream = self.tables.iter().flat_map(|table| &table.streams).find(|stream| stream.arn == arn)?;
+        Some((stream, stream.shards.iter().find(|shard| shard.id == id)?))
     }
 
     /// When a record came and went. One that the oracle has not dated was always there.

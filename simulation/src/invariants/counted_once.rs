@@ -35,7 +35,7 @@ fn is_hang_up_missed(history: &History, operation: &Operation) -> bool {
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     marks.add("path: a call was tried again", history.tried_again);
     marks.add("invariant: served", history.probes + history.visits);
-    marks.add("invariant: honest", history.visits);
+    marks.add("invariant: honest", history.inspections);
     judge("counted_once", marks, |judged| {
         let own: BTreeMap<Key, Vec<&Operation>> = evidence::by_key(history)
             .into_iter()

@@ -9,8 +9,10 @@
 //! A receiver is owed the streams that were on when it certainly existed, and later ones. In earlier streams only the
 //! order is judged, from the first delivered record on.
 //!
-//! A record may be left out if it was trimmed before the receiver existed, or if the receiver is told of a loss after the
-//! record was trimmed. A consumer must be told before it gets the key's next record, a function's owner at any time.
+//! A record may be left out if it was trimmed before the receiver existed, or if the receiver is told of a loss in the record's
+//! own shard after the record was trimmed. A consumer must be told by a batch before it gets the key's next record. A function's
+//! owner may be told at any time: by a gap in the trigger's description, or by the time of its last loss together with a line in
+//! a node's log that names the partition. Only for a stream that has disappeared is a notice without its shard enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +20,20 @@ use watertable_client::{Record, SequenceNumber};
 
 use super::judge;
 use crate::{
-    history::{History, Key, Micros, NEVER, Receipt, Received, Receiver, StreamStory, show},
+    history::{
+        History, Key, Micros, NEVER, Notice, Receipt, Received, Receiver, ShardStory, StreamStory, show,
+    },
     verdict::{Marks, Violation},
 };
 
-/// A record, with the ARN of its stream.
-type Place<'a> = (&'a str, &'a Record);
+/// A record, and where it is.
+#[derive(Clone, Copy)]
+pub struct Place<'a> {
+    pub stream: &'a StreamStory,
+    pub shard: &'a ShardStory,
+    pub key: Key,
+    pub record: &'a Record,
+}
 
 /// The records of a table by key, in order.
 type Logged<'a> = BTreeMap<Key, Vec<Place<'a>>>;
@@ -40,24 +50,63 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     })
 }
 
-/// The records that a receiver is owed, with their streams and keys.
-pub fn owed<'a>(
-    history: &'a History,
-    receiver: &'a Receiver,
-) -> impl Iterator<Item = (&'a StreamStory, Key, &'a Record)> {
-    let created = receiver.created.map_or(NEVER, |(_, created)| created);
-    let streams = history.tables[receiver.table].streams.iter().filter(move |stream| stream.off.0 > created);
-    streams.flat_map(move |stream| {
-        let records = stream.shards.iter().flat_map(|shard| &shard.records);
-        let kept = records.filter(move |record| !history.is_trimmed(record, created));
-        kept.filter_map(move |record| Some((stream, Key::of(receiver.table, &record.keys)?, record)))
+/// All records of a receiver's table, oldest first for each key.
+fn places<'a>(history: &'a History, receiver: &Receiver) -> impl Iterator<Item = Place<'a>> + use<'a> {
+    let table = receiver.table;
+    let shards = history.tables[table]
+        .streams
+        .iter()
+        .flat_map(|stream| stream.shards.iter().map(move |shard| (stream, shard)));
+    shards.flat_map(move |(stream, shard)| {
+        let place = move |record: &'a Record| {
+            Some(Place { stream, shard, key: Key::of(table, &record.keys)?, record })
+        };
+        shard.records.iter().filter_map(place)
     })
 }
 
-/// Whether a batch or a report has told of a loss after a record was trimmed, and not after `until`.
-pub fn is_told_of_loss(history: &History, receiver: &Receiver, record: &Record, until: Micros) -> bool {
-    let reports = receiver.reports.iter().filter(|report| report.has_lost).map(|report| report.answered);
-    receiver.gaps.iter().copied().chain(reports).any(|told| told <= until && history.is_trimmed(record, told))
+/// The records that a receiver is owed.
+pub fn owed<'a>(history: &'a History, receiver: &Receiver) -> impl Iterator<Item = Place<'a>> + use<'a> {
+    let created = receiver.created.map_or(NEVER, |(_, created)| created);
+    places(history, receiver)
+        .filter(move |place| place.stream.off.0 > created && !history.is_trimmed(place.record, created))
+}
+
+/// The notices that came after a record was trimmed and not after `until`, each with its time.
+fn notices_after_trim<'a>(
+    history: &History,
+    receiver: &'a Receiver,
+    place: Place,
+    until: Micros,
+) -> impl Iterator<Item = (Micros, &'a Notice)> + use<'a> {
+    let times = history.lifetime(place.record).trimmed..=until;
+    receiver
+        .losses
+        .iter()
+        .filter(move |loss| times.contains(&loss.told))
+        .map(|loss| (loss.told, &loss.notice))
+}
+
+/// Whether a batch has told a consumer of a record's loss by a time. If the record's stream has disappeared, the first batch
+/// of a later stream does that.
+fn is_told_by_batch(history: &History, receiver: &Receiver, place: Place, until: Micros) -> bool {
+    notices_after_trim(history, receiver, place, until).any(|(told, notice)| {
+        let Notice::Batch(name) = notice else { return false };
+        name.names(place.stream, place.shard)
+            || (name.arn > place.stream.arn && history.may_be_gone(place.stream, told))
+    })
+}
+
+/// Whether a receiver was told of a record's loss in any way by a time.
+pub fn is_told_of_loss(history: &History, receiver: &Receiver, place: Place, until: Micros) -> bool {
+    let notices = || notices_after_trim(history, receiver, place, until);
+    let is_logged = notices().any(|(_, notice)| *notice == Notice::Logged(place.shard.partition()));
+    let is_described = notices().any(|(told, notice)| match notice {
+        Notice::Described(name) => name.names(place.stream, place.shard),
+        Notice::Unnamed => is_logged || history.may_be_gone(place.stream, told),
+        Notice::Batch(_) | Notice::Logged(_) => false,
+    });
+    is_described || is_told_by_batch(history, receiver, place, until)
 }
 
 /// Describes a record that a receiver is owed but has not got; `None`: there is no such record.
@@ -69,23 +118,18 @@ pub fn missing(history: &History) -> Option<String> {
             .flat_map(|receipt| &receipt.records[..receipt.done])
             .map(|record| (record.key, record.arn.as_str(), &record.number))
             .collect();
-        let (stream, _, record) = owed(history, receiver).find(|(stream, key, record)| {
-            !done.contains(&(*key, stream.arn.as_str(), &record.sequence_number))
-                && !is_told_of_loss(history, receiver, record, NEVER)
+        let Place { shard, record, .. } = owed(history, receiver).find(|place| {
+            !done.contains(&(place.key, place.stream.arn.as_str(), &place.record.sequence_number))
+                && !is_told_of_loss(history, receiver, *place, NEVER)
         })?;
-        Some(format!("{} was not given {} of {}", receiver.name, show::record(record), stream.arn))
+        Some(format!("{} was not given {} of {}", receiver.name, show::record(record), shard.id))
     })
 }
 
 fn logged<'a>(history: &'a History, receiver: &Receiver) -> Logged<'a> {
     let mut logged = Logged::new();
-    for stream in &history.tables[receiver.table].streams {
-        for shard in &stream.shards {
-            for record in &shard.records {
-                let Some(key) = Key::of(receiver.table, &record.keys) else { continue };
-                logged.entry(key).or_default().push((stream.arn.as_str(), record));
-            }
-        }
+    for place in places(history, receiver) {
+        logged.entry(place.key).or_default().push(place);
     }
     logged
 }
@@ -112,11 +156,9 @@ fn in_order(history: &History, logged: &Logged, receiver: &Receiver) -> Result<(
     }
     for (receipt, places) in &all {
         let mut before: BTreeMap<Key, usize> = BTreeMap::new();
-        let is_excused = |(_, record): &Place| match receiver.is_function {
-            true => is_told_of_loss(history, receiver, record, NEVER),
-            false => {
-                receiver.gaps.iter().any(|told| *told <= receipt.at && history.is_trimmed(record, *told))
-            }
+        let is_excused = |place: &Place| match receiver.is_function {
+            true => is_told_of_loss(history, receiver, *place, NEVER),
+            false => is_told_by_batch(history, receiver, *place, receipt.at),
         };
         for (record, place) in receipt.records.iter().zip(places) {
             let chain = &logged[&record.key];
@@ -135,7 +177,7 @@ fn in_order(history: &History, logged: &Logged, receiver: &Receiver) -> Result<(
             }
             let is_done = done.get(&(record.key, place - 1)).is_some_and(|ended| *ended <= receipt.at);
             if !is_done && !is_excused(&chain[place - 1]) {
-                let (_, earlier) = chain[place - 1];
+                let earlier = chain[place - 1].record;
                 let came = show::time(receipt.at);
                 return Err(format!(
                     "{} came at {came} before {} was done with",
@@ -150,7 +192,8 @@ fn in_order(history: &History, logged: &Logged, receiver: &Receiver) -> Result<(
 
 /// The index of a record among those of its key. Errors: it was never logged.
 fn at(logged: &Logged, record: &Received) -> Result<usize, String> {
-    let is_it = |(arn, logged): &Place| logged.sequence_number == record.number && *arn == record.arn;
+    let is_it =
+        |place: &Place| place.record.sequence_number == record.number && place.stream.arn == record.arn;
     let places = logged.get(&record.key);
     let place = places.and_then(|places| places.iter().position(is_it));
     place.ok_or_else(|| format!("{} was never logged", tell(record)))
@@ -164,6 +207,7 @@ fn tell(record: &Received) -> String {
 mod tests {
     use super::super::sample::{BOTH, DONE, KEY, fails, history, item, passes, sequence};
     use super::*;
+    use crate::history::{Loss, ShardName};
 
     const NAME: &str = "delivered";
 
@@ -219,18 +263,47 @@ mod tests {
         fails(check, NAME, &run(&failed), "before 000000000000000000010 was done with");
     }
 
-    #[test]
-    fn a_trimmed_record_is_left_out_only_with_notice() {
+    /// The second of three records is trimmed at 50 and left out. The receiver gets these notices.
+    fn told(is_function: bool, notices: &[(Micros, Notice)]) -> History {
         let mut history = run(&[((40, 41), &[1], 1), ((60, 61), &[3], 1)]);
         history.trim(1, 50);
-        for told in [49, 61] {
-            history.receivers[0].gaps = vec![told];
-            fails(check, NAME, &history, "before 000000000000000000020");
+        let loss = |(told, notice): &(Micros, Notice)| Loss { asked: 0, told: *told, notice: notice.clone() };
+        history.receivers[0].losses = notices.iter().map(loss).collect();
+        history.receivers[0].is_function = is_function;
+        history
+    }
+
+    fn shard(partition: u64) -> ShardName {
+        ShardName { arn: "a0".to_owned(), partition }
+    }
+
+    #[test]
+    fn a_consumer_is_told_of_a_trimmed_record_by_a_batch_of_its_shard_before_the_next_record() {
+        passes(check, NAME, &told(false, &[(60, Notice::Batch(shard(0)))]));
+        let wrong = [
+            (49, Notice::Batch(shard(0))),
+            (61, Notice::Batch(shard(0))),
+            (60, Notice::Batch(shard(1))),
+            (60, Notice::Described(shard(0))),
+        ];
+        for notice in wrong {
+            fails(check, NAME, &told(false, &[notice]), "before 000000000000000000020");
         }
-        history.receivers[0].is_function = true;
-        passes(check, NAME, &history);
-        (history.receivers[0].is_function, history.receivers[0].gaps) = (false, vec![60]);
-        passes(check, NAME, &history);
+    }
+
+    #[test]
+    fn the_loss_of_a_trigger_in_one_shard_excuses_nothing_in_another() {
+        passes(check, NAME, &told(true, &[(90, Notice::Described(shard(0)))]));
+        passes(check, NAME, &told(true, &[(55, Notice::Logged(0)), (90, Notice::Unnamed)]));
+        let wrong = [
+            vec![(90, Notice::Described(shard(1)))],
+            vec![(55, Notice::Logged(1)), (90, Notice::Unnamed)],
+            vec![(55, Notice::Logged(0))],
+            vec![(45, Notice::Logged(0)), (90, Notice::Unnamed)],
+        ];
+        for notices in wrong {
+            fails(check, NAME, &told(true, &notices), "before 000000000000000000020");
+        }
     }
 
     #[test]

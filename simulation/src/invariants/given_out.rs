@@ -3,7 +3,8 @@
 //! Iterators survive failover and restart, and expire after 15 minutes (`expiry`). A stream stays readable until its
 //! last record is trimmed, and no record younger than the retention is trimmed. So a refusal can be right only if the
 //! retention is shorter than the run, and only in two cases: a position may be trimmed if the record there is old
-//! enough; a stream and its shards may be gone once the stream was asked to end. A record's creation time gives its
+//! enough; a stream and its shards may be gone once the stream was asked to end and all its records are trimmed.
+//! A record's creation time gives its
 //! age, if no clock was set in the run. The trim horizon itself is never trimmed, even while it moves.
 
 use watertable_core::model::limits::ITERATOR_LIFE_MS;
@@ -47,17 +48,25 @@ fn wrong(history: &History, refusal: &Refusal) -> Option<String> {
     let now_ms = EPOCH_MS + refusal.answered / 1_000;
     match refusal.reason {
         Reason::Other => Some("it is good".to_owned()),
+        Reason::Future => {
+            let behind_ms = DRIFT_MS + (2 * history.clocks_set + history.clocks_ran) / 1_000;
+            let may_be_future = |at_ms, asked| at_ms + behind_ms >= EPOCH_MS + asked / 1_000;
+            let is_right = matches!(refusal.age, Age::Time(at_ms, asked) if may_be_future(at_ms, asked));
+            (!is_right && !history.clocks_jumped).then(|| "that time is past by every clock".to_owned())
+        }
         // How long iterators live is judged by `expiry`.
         Reason::Expired => (refusal.answered / 1_000 < ITERATOR_LIFE_MS / 2 && !history.clocks_jumped)
             .then(|| "no iterator is that old".to_owned()),
         Reason::Trimmed | Reason::Missing if table.retention_ms == 0 => {
             Some("nothing was trimmed".to_owned())
         }
-        Reason::Missing => {
-            (stream.off.0 > refusal.answered).then(|| "the stream was not asked to end".to_owned())
+        Reason::Missing if stream.off.0 > refusal.answered => {
+            Some("the stream was not asked to end".to_owned())
         }
+        Reason::Missing => (!history.may_be_gone(stream, refusal.answered))
+            .then(|| "the stream still has records".to_owned()),
         Reason::Trimmed => match refusal.age {
-            Age::Unknown => None,
+            Age::Unknown | Age::Time(..) => None,
             Age::Oldest => Some("the oldest there is was asked for".to_owned()),
             Age::Of(created_ms) => {
                 let made = created_ms.saturating_sub(EPOCH_MS) * 1_000;
@@ -121,6 +130,15 @@ mod tests {
         passes(check, NAME, &history);
         history.tables[0].streams[0].off = (6_000_000, NEVER);
         fails(check, NAME, &history, "not asked to end");
+    }
+
+    #[test]
+    fn a_time_is_in_the_future_only_if_some_clock_may_be_before_it() {
+        let mut history = refused(Reason::Future, Some("a0"));
+        history.refusals[0].age = Age::Time(EPOCH_MS + 1_000, 3_000_000);
+        fails(check, NAME, &history, "past by every clock");
+        history.clocks_ran = 2_000_000;
+        passes(check, NAME, &history);
     }
 
     #[test]

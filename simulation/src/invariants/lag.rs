@@ -7,11 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use watertable_client::Record;
-
-use super::{delivered, judge};
+use super::{
+    delivered::{self, Place},
+    judge,
+};
 use crate::{
-    history::{EPOCH_MS, History, LagReport, NEVER, Receiver, show},
+    history::{EPOCH_MS, History, LagReport, Receiver, show},
     verdict::{Marks, Violation},
 };
 
@@ -34,7 +35,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
                 |it: &&LagReport| history.calm.iter().any(|(from, to)| *from < it.asked && it.answered < *to);
             for report in receiver.reports.iter().filter(is_calm) {
                 at_risk += u64::from(report.is_at_risk == Some(true));
-                for (stream, key, record) in delivered::owed(history, receiver) {
+                for place @ Place { key, record, .. } in delivered::owed(history, receiver) {
                     let has_arrived = arrivals
                         .get(&(key, &record.sequence_number))
                         .is_some_and(|at| *at <= report.answered);
@@ -42,10 +43,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
                         continue;
                     }
                     *judged += 1;
-                    // A stream that is off disappears with its last record. Then a batch tells of the gap.
-                    if let Some(why) = flattery(history, receiver, report, record)
-                        .filter(|_| stream.off.0 == NEVER || !history.is_trimmed(record, report.answered))
-                    {
+                    if let Some(why) = flattery(history, receiver, report, place) {
                         return Err(format!(
                             "{} lacked {}, but {why}: {report:?}",
                             receiver.name,
@@ -62,9 +60,10 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
 }
 
 /// How a report hides a record that the receiver lacks.
-fn flattery(history: &History, receiver: &Receiver, report: &LagReport, record: &Record) -> Option<String> {
+fn flattery(history: &History, receiver: &Receiver, report: &LagReport, place: Place) -> Option<String> {
+    let record = place.record;
     if history.is_trimmed(record, report.answered) {
-        let is_told = delivered::is_told_of_loss(history, receiver, record, report.answered);
+        let is_told = delivered::is_told_of_loss(history, receiver, place, report.answered);
         // Followers learn of a trim with the next heartbeat.
         let is_known = history.is_trimmed(record, report.asked.saturating_sub(history.heartbeat * 5));
         return (is_known && !is_told).then(|| "no loss was reported".to_owned());
@@ -89,16 +88,12 @@ fn flattery(history: &History, receiver: &Receiver, report: &LagReport, record: 
 mod tests {
     use super::super::sample::{BOTH, fails, history, item, passes};
     use super::*;
+    use crate::history::{Loss, NEVER, Notice, ShardName};
 
     const NAME: &str = "lag";
     const SECOND: u64 = 1_000_000;
-    const TRUE: LagReport = LagReport {
-        asked: 60 * SECOND,
-        answered: 60 * SECOND,
-        lag_ms: Some(60_000),
-        is_at_risk: Some(true),
-        has_lost: false,
-    };
+    const TRUE: LagReport =
+        LagReport { asked: 60 * SECOND, answered: 60 * SECOND, lag_ms: Some(60_000), is_at_risk: Some(true) };
 
     /// A consumer lacks a record of 60 s, which is kept for 100 s.
     fn reported(report: LagReport) -> History {
@@ -137,7 +132,8 @@ mod tests {
         let mut history = reported(TRUE);
         history.trim(0, 30 * SECOND);
         fails(check, NAME, &history, "no loss was reported");
-        history.receivers[0].reports[0].has_lost = true;
+        let notice = Notice::Described(ShardName { arn: "a0".to_owned(), partition: 0 });
+        history.receivers[0].losses.push(Loss { asked: TRUE.asked, told: TRUE.answered, notice });
         passes(check, NAME, &history);
     }
 }

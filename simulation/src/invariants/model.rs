@@ -374,16 +374,13 @@ impl Model {
                         let empty = Empty { asked, answered: asked, seen: to - from };
                         self.history.served += 2; // at least one iterator and one page
                         readings.push(Reading {
-                            reader,
-                            arn: story.arn.clone(),
-                            shard: shard.id.clone(),
-                            began,
                             records: (from..to).map(seen).collect(),
                             empties: vec![empty],
                             ended: (to == shard.records.len()
                                 && shard.ending.is_some()
                                 && self.dice.one_in(2))
                             .then_some(asked),
+                            ..Reading::new(reader, &story.arn, &shard.id, began)
                         });
                     }
                 }

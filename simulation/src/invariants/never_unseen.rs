@@ -1,4 +1,5 @@
-//! What a reader sees is a committed record, exactly as the oracle has it. So a record that was seen is never taken back,
+//! What a reader sees is a committed record, exactly as the oracle has it, as far as the protocol shows it.
+//! So a record that was seen is never taken back,
 //! and never changes.
 //!
 //! Readers never pass the applied position, and applied entries are committed, which no election undoes (Ongaro &
@@ -28,7 +29,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
             for (time, record) in &reading.records {
                 *judged += 1;
                 let why = match committed.get(&(&reading.arn, &reading.shard, &record.sequence_number)) {
-                    Some(other) if *other == record => continue,
+                    Some(other) if *reading.protocol.show(other) == *record => continue,
                     Some(other) => format!("what was committed is {}", show::record(other)),
                     None => "it was never committed".to_owned(),
                 };

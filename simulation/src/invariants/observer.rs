@@ -1,4 +1,4 @@
-//! Looks into the nodes while they run, and checks the invariants of Raft.
+//! Looks into the nodes while they run, and checks the invariants of Raft and of erasing.
 
 use std::time::Duration;
 
@@ -9,14 +9,30 @@ use watertable_core::{
 use watertable_engine::node::MemberState;
 
 use crate::{
-    invariants::raft,
+    history::{Micros, Trimming},
+    invariants::{
+        erased::Erasing,
+        pauses::{Cluster, Pauses},
+        raft,
+    },
+    oracle::Oracle,
     verdict::{Marks, Violation},
     world::{Look, World},
 };
 
+/// What hinders trimming and erasing is noted at one look in this many.
+const LOOKS_PER_NOTE: u64 = 5;
+/// The files of the logs are searched so many times within the time that nodes have for erasing.
+const SEARCHES: u64 = 2;
+
 /// Looks into the nodes regularly.
 pub struct Observer {
     raft: raft::Invariants,
+    pauses: Pauses,
+    erasing: Erasing,
+    looks: u64,
+    search_interval: Micros,
+    searched: Micros,
     last: Look,
     /// Whether all nodes were up and every partition had a leader at the last look.
     pub is_led: bool,
@@ -24,8 +40,51 @@ pub struct Observer {
 
 impl Observer {
     /// For a run in which faults set clocks by this much in total, and a table has these retentions one after the other.
-    pub fn new(clocks_set: Duration, changing_ms: Vec<u64>) -> Self {
-        Self { raft: raft::Invariants::new(clocks_set, changing_ms), last: Look::new(), is_led: false }
+    pub fn new(clocks_set: Duration, changing_ms: Vec<u64>, erase_within: Micros) -> Self {
+        Self {
+            raft: raft::Invariants::new(clocks_set, changing_ms),
+            pauses: Pauses::default(),
+            erasing: Erasing::new(erase_within),
+            looks: 0,
+            search_interval: erase_within / SEARCHES,
+            searched: 0,
+            last: Look::new(),
+            is_led: false,
+        }
+    }
+
+    /// When nothing has kept partitions from being trimmed so far.
+    pub fn trimming(&self) -> &Trimming {
+        self.pauses.found()
+    }
+
+    /// Follows what hinders trimming and erasing, and searches the logs' files when that is due. Call it after each look.
+    pub fn watch_retention(
+        &mut self,
+        world: &World,
+        oracle: &Oracle,
+        now: Micros,
+        marks: &mut Marks,
+    ) -> Result<(), Violation> {
+        self.looks += 1;
+        if !self.looks.is_multiple_of(LOOKS_PER_NOTE) {
+            return Ok(());
+        }
+        let cluster = Cluster::of(world, &self.last);
+        self.pauses.look(cluster.as_ref(), now);
+        let Some(cluster) = cluster else { return Ok(()) };
+        self.erasing.look(&cluster, now);
+        if now >= self.searched + self.search_interval {
+            self.searched = now;
+            self.erasing.search(&cluster, oracle, marks)?;
+        }
+        Ok(())
+    }
+
+    /// Searches the logs' files now. Returns whether they hold a dead change whose time is not over yet.
+    pub fn search_logs(&self, world: &World, oracle: &Oracle, marks: &mut Marks) -> Result<bool, Violation> {
+        let look = Self::look(world);
+        Cluster::of(world, &look).map_or(Ok(true), |cluster| self.erasing.search(&cluster, oracle, marks))
     }
 
     /// What the last look showed.

@@ -9,7 +9,8 @@
 //! When all shards say that they have no more records, the reader has all that are due and were committed before it subscribed.
 //!
 //! An iterator is refused only if a later record is trimmed, in its shard or a descendant. It does not get its shard's end if such
-//! a record is gone with a shard that is no longer listed: nothing that the reader does next could fail.
+//! a record is gone with a shard that is no longer listed: nothing that the reader does next could fail. A stream that was turned
+//! off is no exception to any of this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +45,37 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
         }
         Ok(())
     })
+}
+
+/// Describes what the reader of a session still waits for at a time; `None`: it has all that is due, or its session has ended
+/// with a gap. A session that [`check`] refuses waits for nothing.
+pub fn awaited(history: &History, session: &Session, now: Micros) -> Option<String> {
+    let mut streams = history
+        .tables
+        .iter()
+        .enumerate()
+        .flat_map(|(number, table)| table.streams.iter().map(move |stream| (number, stream)));
+    let (number, stream) = streams.find(|(_, stream)| stream.arn == session.arn)?;
+    let chains = chain::of(history, number, stream);
+    let mut reader = Reader::new(history, stream, &chains, session);
+    // By when the meaning of its start was fixed. Iterators say nothing about that; `None`: its subscription has not either.
+    let mut fixed = Some(now);
+    for (_, event) in &session.events {
+        match event {
+            SessionEvent::Record(key, number) => reader.on_record(*key, number).ok()?,
+            SessionEvent::Subscribed => fixed = None,
+            SessionEvent::CaughtUp { fixed: at, .. } => fixed = Some(*at),
+            SessionEvent::Ended(..) => {}
+            SessionEvent::Gap
+            | SessionEvent::Refused(_)
+            | SessionEvent::Missing
+            | SessionEvent::Orphaned(_) => return None,
+        }
+    }
+    let who = format!("reader {} of {}, from {:?},", session.reader, session.arn, session.began);
+    let Some(fixed) = fixed else { return Some(format!("{who} has not said that it has caught up")) };
+    let missed = reader.lacking().find(|version| reader.is_due(version, fixed))?;
+    Some(format!("{who} has not got {}", tell(missed)))
 }
 
 /// What the reader of a session has got so far.
@@ -81,29 +113,43 @@ impl<'a> Reader<'a> {
         match event {
             SessionEvent::Record(key, number) => self.on_record(*key, number),
             SessionEvent::CaughtUp { asked, fixed } => {
-                let is_due = |it: &&Version| self.follows_a_record(it) || self.follows_the_start(it, *fixed);
+                let is_due = |version: &&Version| self.is_due(version, *fixed);
                 let was_there = |it: &&Version| self.history.lifetime(it.record).committed < *asked;
                 match self.lacking().filter(was_there).find(is_due) {
                     Some(missed) => Err(format!("it has caught up without {}", tell(missed))),
                     None => Ok(()),
                 }
             }
+            // `given_out` judges whether a stream may be missing.
+            SessionEvent::Subscribed | SessionEvent::Missing => Ok(()),
             SessionEvent::Gap => {
-                let is_lost = |it: &Version| {
-                    let is_due = self.follows_a_record(it)
-                        || self.follows_the_start(it, self.session.asked.saturating_sub(1));
-                    is_due && self.history.is_trimmed(it.record, at)
+                let asked = self.session.asked.saturating_sub(1);
+                let is_lost = |version: &Version| {
+                    self.is_due(version, asked) && self.history.is_trimmed(version.record, at)
                 };
-                // The log of a stream that is off cannot tell its records from later changes.
-                let is_right = self.stream.off.0 <= at || self.lacking().any(is_lost);
+                let is_right = self.lacking().any(is_lost);
                 is_right.then_some(()).ok_or_else(|| "it was told of a gap, but has lost nothing".to_owned())
             }
             SessionEvent::Refused(position) => {
-                let is_right = self.stream.off.0 <= at
-                    || self.later_than(position).any(|it| self.history.is_trimmed(it.record, at));
+                let is_right =
+                    self.later_than(position).any(|version| self.history.is_trimmed(version.record, at));
                 is_right
                     .then_some(())
                     .ok_or_else(|| format!("{position:?} was refused, but has lost nothing"))
+            }
+            SessionEvent::Orphaned(parent) => {
+                let mut records = self
+                    .stream
+                    .shards
+                    .iter()
+                    .filter(|shard| shard.id == *parent)
+                    .flat_map(|shard| &shard.records);
+                match records.find(|record| !self.history.is_trimmed(record, at)) {
+                    Some(kept) => {
+                        Err(format!("shard {parent} is not listed, but has {}", show::record(kept)))
+                    }
+                    None => Ok(()),
+                }
             }
             SessionEvent::Ended(position, listed) => {
                 // A shard may also be missing from a list because it is too new.
@@ -151,6 +197,11 @@ impl<'a> Reader<'a> {
         self.chains.iter().flat_map(|(key, chain)| {
             chain.iter().filter(|version| !self.got.contains(&(*key, &version.record.sequence_number)))
         })
+    }
+
+    /// `fixed`: by when the meaning of the reader's start was fixed.
+    fn is_due(&self, version: &Version, fixed: Micros) -> bool {
+        self.follows_a_record(version) || self.follows_the_start(version, fixed)
     }
 
     fn follows_a_record(&self, version: &Version) -> bool {
@@ -210,7 +261,14 @@ mod tests {
         };
         history.tables[0].streams[0].shards.push(child);
         let events = events.into_iter().map(|event| (200, event)).collect();
-        history.sessions.push(Session { reader: 0, arn: "a0".to_owned(), began, asked: 5, events });
+        history.sessions.push(Session {
+            reader: 0,
+            arn: "a0".to_owned(),
+            began,
+            asked: 5,
+            events,
+            lasts: false,
+        });
         history
     }
 
@@ -271,6 +329,8 @@ mod tests {
     fn a_gap_needs_a_lost_record() {
         let mut history = session(Began::Horizon, vec![got(10), SessionEvent::Gap]);
         history.trim(0, 50);
+        fails(check, NAME, &history, "has lost nothing");
+        history.tables[0].streams[0].off = (40, 41);
         fails(check, NAME, &history, "has lost nothing");
         history.trim(1, 50);
         passes(check, NAME, &history);

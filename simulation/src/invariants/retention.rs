@@ -9,19 +9,24 @@
 //! A new retention holds from the moment at which its change is acknowledged. Triggers go by it, too, when they give up
 //! records as too old. One that first needs the archive holds only for later records.
 //!
-//! Records stay longer only while trimming is held up. That is judged only after a long time without faults.
+//! Records stay longer only while trimming pauses for a reason that `docs/guarantees.md` gives (`pauses`). Otherwise a record
+//! goes with the trimmer's next look, whose interval is a twentieth of the retention. A replica that is cut off may still show
+//! the record, so what readers found is judged only without faults.
 //!
 //! Both bounds are judged twice: for every record, by the oracle; and for what readers found, who may have asked any replica.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use watertable_client::SequenceNumber;
 
-use super::judge;
+use super::{chain, judge};
 use crate::{
     history::{
-        EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Period, Place, Receiver, TableStory, show,
-        written_by,
+        EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Period, Place, Receiver, ShardStory,
+        TableStory, show, written_by,
     },
     verdict::{Marks, Violation},
 };
@@ -30,9 +35,12 @@ use crate::{
 const CLOCKS: Micros = 2_000_000;
 /// The longest pause between two looks of the trimmer. It is a twentieth of the retention, 1 to 300 s.
 const LOOK_MAX: Micros = 300_000_000;
-/// How much longer a record may stay: the trimmer waits for the slowest clock (10 s at most), and the new trim horizon
-/// reaches all replicas with the next heartbeat.
+/// The most that a record may stay after that look, whatever [`delay_max`] adds up.
 const LATE: Micros = 60_000_000;
+/// How much longer a record stays while a node has not measured the clock of another.
+const UNMEASURED: Micros = 10_000_000;
+/// How many heartbeats a partition may take to trim again after a pause: as many as `served` allows for its first write.
+const RECOVERY_HEARTBEATS: u64 = 50;
 
 /// How much longer a table with a trigger keeps its records: a twentieth of its retention, and at most this.
 const GRACE_MAX: Micros = 2 * 3_600_000_000;
@@ -43,6 +51,11 @@ struct Known {
     made: Micros,
     seen: Micros,
     lifetime: Lifetime,
+    /// When its retention began at the latest.
+    aging: Micros,
+    /// The group of its partition, and how many splits have led to that.
+    partition: u64,
+    splits: u64,
 }
 
 type Records = BTreeMap<SequenceNumber, Known>;
@@ -91,15 +104,23 @@ fn known(history: &History) -> BTreeMap<(&str, &str), Records> {
     for stream in history.tables.iter().flat_map(|table| &table.streams) {
         for shard in &stream.shards {
             let records = known.entry((&stream.arn, &shard.id)).or_default();
+            let partition = shard.partition();
+            let ancestors = chain::ancestors(stream, shard).into_iter().map(ShardStory::partition);
+            let splits = ancestors.filter(|other| *other != partition).collect::<BTreeSet<_>>().len() as u64;
             for record in &shard.records {
                 let author = record.new_image.as_ref().and_then(written_by);
                 let lifetime = history.lifetime(record);
                 // A record that does not name its write has at least a creation time, by some node's clock.
-                let made = author.and_then(|author| begun.get(&author).copied()).unwrap_or_else(|| {
-                    let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
-                    created.saturating_sub(history.clocks_ran).min(lifetime.committed)
-                });
-                records.insert(record.sequence_number.clone(), Known { made, seen: NEVER, lifetime });
+                let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
+                let made = author.and_then(|author| begun.get(&author).copied());
+                let made = made
+                    .unwrap_or_else(|| created.saturating_sub(history.clocks_ran).min(lifetime.committed));
+                // After a clock was far ahead, records carry its time and are kept longer (docs/cluster.md, "Clocks").
+                let is_ahead =
+                    created > lifetime.committed + 2 * history.clocks_set + history.clocks_ran + CLOCKS;
+                let aging = if is_ahead { created } else { lifetime.committed };
+                let known = Known { made, seen: NEVER, lifetime, aging, partition, splits };
+                records.insert(record.sequence_number.clone(), known);
             }
         }
     }
@@ -117,14 +138,35 @@ fn earliest(history: &History, known: &Known, table: &TableStory) -> Micros {
     table.kept_until(known.made, 2 * history.clocks_set + CLOCKS)
 }
 
-/// When a record must be gone by the retention of a period, if that lasts so long.
-fn latest(history: &History, known: &Known, period: &Period) -> Micros {
-    (known.lifetime.committed + period.retention).max(period.from) + delay_max(history, period.retention)
+/// When a record is old enough to go by the retention of a period.
+fn due(known: &Known, period: &Period) -> Micros {
+    (known.aging + period.retention).max(period.from)
 }
 
-/// How long trimming may take once a record is due.
-fn delay_max(history: &History, retention: Micros) -> Micros {
-    (retention / 20).clamp(1_000_000, LOOK_MAX) + LATE + 2 * history.clocks_set + history.clocks_ran
+/// How long trimming may take once a record is due and nothing hinders it.
+fn delay_max(history: &History, known: &Known, retention: Micros, is_unmeasured: bool) -> Micros {
+    let look = (retention / 20).clamp(1_000_000, LOOK_MAX);
+    // A partition waits until the catalog knows that its parent is trimmed. The trimmer has a tick of a second.
+    let rounds = (1 + known.splits) * (2_000_000 + 10 * history.heartbeat);
+    // A record carries the time of one clock, and the trimmer allows for the clock that is furthest from its own.
+    let clocks = history.clocks_ran + CLOCKS + if is_unmeasured { UNMEASURED } else { 0 };
+    let late = (rounds + clocks + 3 * history.archive_interval).min(LATE);
+    look + late + 2 * history.clocks_set + history.clocks_ran
+}
+
+/// A time at which a record was still there, although its partition had had enough time to trim it.
+fn overdue_at(history: &History, known: &Known, period: &Period) -> Option<Micros> {
+    // The last moment at which it was there under this retention.
+    let last = known.lifetime.trimmed.min(history.ended).min(period.until);
+    let unhindered = history.trimming.unhindered.get(&known.partition)?;
+    unhindered.iter().find_map(|(from, until)| {
+        let start = due(known, period).max(from + RECOVERY_HEARTBEATS * history.heartbeat);
+        let measured = start + delay_max(history, known, period.retention, false);
+        let is_unmeasured =
+            history.trimming.unmeasured_clocks.iter().any(|(from, to)| *from < measured && start < *to);
+        let deadline = start + delay_max(history, known, period.retention, is_unmeasured);
+        (deadline < last.min(*until)).then_some(deadline)
+    })
 }
 
 /// Whether there was no fault in a period, nor so shortly before it that trimming may still be held up.
@@ -146,17 +188,8 @@ fn lived(history: &History, known: &Known, table: &TableStory, longest: &[Period
     if trimmed < earliest {
         return Err(format!("{}, but was trimmed at {}", kept(), show::time(trimmed)));
     }
-    for period in longest {
-        let delay_max = delay_max(history, period.retention);
-        // The last moment at which it was there under this retention.
-        let last = trimmed.min(history.ended).min(period.until);
-        let due = latest(history, known, period);
-        let mut moments = history.disturbed.iter().map(|(_, until)| until + 3 * delay_max + 1).chain([due]);
-        if let Some(at) =
-            moments.find(|at| (due..last).contains(at) && is_calm(history, (*at, *at), delay_max))
-        {
-            return Err(format!("{}, but was still there at {}", kept(), show::time(at)));
-        }
+    if let Some(at) = longest.iter().find_map(|period| overdue_at(history, known, period)) {
+        return Err(format!("{}, but was still there at {}", kept(), show::time(at)));
     }
     Ok(u64::from(trimmed != NEVER))
 }
@@ -234,10 +267,11 @@ fn late(history: &History, glance: &Glance, records: &Records, longest: &[Period
     let Found::Page(Some(first)) = &glance.found else { return Ok(0) };
     let period = longest.iter().find(|it| it.from <= glance.asked && glance.answered <= it.until);
     let Some((known, period)) = records.get(first).zip(period) else { return Ok(0) };
-    if !is_calm(history, (glance.asked, glance.answered), delay_max(history, period.retention)) {
+    let delay_max = delay_max(history, known, period.retention, true);
+    if !is_calm(history, (glance.asked, glance.answered), delay_max) {
         return Ok(0);
     }
-    if glance.asked > latest(history, known, period) {
+    if glance.asked > due(known, period) + delay_max {
         return Err(format!(
             "{glance:?} shows record {}, which was committed at {}, and is to be kept for {}",
             first,
@@ -262,6 +296,7 @@ mod tests {
     fn history(glances: Vec<(Place, Found, Micros)>) -> History {
         let mut history = sample::history(sample::BOTH);
         history.tables[0].retention_ms = 1_000_000;
+        history.trimming.unhindered.insert(0, vec![(0, NEVER)]);
         history.versions(&[Some(sample::item(1)), Some(sample::item(2))]);
         history.put(SECOND, SECOND + 1, sample::DONE);
         history.put(100 * SECOND, 100 * SECOND + 1, sample::DONE);
@@ -337,17 +372,23 @@ mod tests {
             change(&mut history);
             check(&history, &mut Marks::default()).map_err(|violation| violation.what)
         };
-        assert_eq!(verdict(1_100, |_| {}), Ok(()));
+        assert_eq!(verdict(1_050, |_| {}), Ok(()));
         assert!(verdict(990, |_| {}).expect_err("too early").contains("but was trimmed at"));
-        for second in [1_150, NEVER] {
+        for second in [1_060, NEVER] {
             assert!(verdict(second, |_| {}).expect_err("too late").contains("but was still there"));
         }
         let with_trigger: fn(&mut History) =
             |history| history.receivers.push(Receiver { is_function: true, ..Receiver::default() });
-        assert_eq!(verdict(1_150, with_trigger), Ok(()));
+        assert_eq!(verdict(1_100, with_trigger), Ok(()));
         let with_fault: fn(&mut History) = |history| history.disturbed.push((900 * SECOND, 1_200 * SECOND));
-        assert_eq!(verdict(1_400, with_fault), Ok(()));
-        assert!(verdict(1_600, with_fault).is_err(), "the fault is long over");
+        assert!(verdict(1_100, with_fault).is_err(), "a fault alone is no reason to pause");
+        let with_pause: fn(&mut History) = |history| {
+            history.trimming.unhindered.insert(0, vec![(0, 900 * SECOND), (1_200 * SECOND, NEVER)]);
+        };
+        assert_eq!(verdict(1_250, with_pause), Ok(()));
+        assert!(verdict(1_260, with_pause).is_err(), "the pause is over");
+        let with_stranger: fn(&mut History) = |history| history.trimming.unmeasured_clocks.push((0, NEVER));
+        assert_eq!(verdict(1_060, with_stranger), Ok(()));
     }
 
     #[test]

@@ -151,9 +151,7 @@ impl History {
     /// Adds a reading that saw the shard's records `from..to`.
     pub fn reading(&mut self, began: Began, from: usize, to: usize) -> &mut Reading {
         let records = self.records()[from..to].iter().map(|record| (1_000, record.clone())).collect();
-        let (arn, shard) = ("a0".to_owned(), "s0".to_owned());
-        let empties = Vec::new();
-        self.readings.push(Reading { reader: 0, arn, shard, began, records, empties, ended: None });
+        self.readings.push(Reading { records, ..Reading::new(0, "a0", "s0", began) });
         self.readings.last_mut().expect("one was added")
     }
 }

@@ -84,6 +84,14 @@ pub enum FaultKind {
     HandOvers { seed: u64, stall_ms: u64 },
     /// Some reads of the log fail, others return flipped bits.
     Misreads { node: usize, seed: u64 },
+    /// A round of the item store makes no progress.
+    ItemsStall { node: usize },
+    /// The rounds of the item store find no space.
+    ItemsFull { node: usize },
+    /// A round of the item store fails with an error of the disk. The node stops and is started again.
+    ItemsFail { node: usize },
+    /// Waits for a leader that has appended a trim, and hits it before that trim is committed. The fault lasts from then on.
+    AtTrim(Blow),
     /// A new node replaces this one for good. `is_lost`: the old machine is lost at once with its disk; otherwise it
     /// runs until it has left the cluster.
     Replace { node: usize, is_lost: bool },
@@ -99,6 +107,34 @@ pub enum FaultKind {
     LostObjects { percent: u64, seed: u64 },
     /// All nodes are stopped, and started with a new key for the archive. Without `keeps_former`, they have no other.
     NewArchiveKey { keeps_former: bool },
+}
+
+/// A fault whose node is chosen during the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Blow {
+    Kill,
+    PowerLoss {
+        seed: u64,
+    },
+    /// The node and the other nodes do not reach each other.
+    Partition,
+}
+
+impl Blow {
+    pub(super) fn any(random: &mut Random) -> Self {
+        let blows = [Self::Kill, Self::PowerLoss { seed: random.next() }, Self::Partition];
+        *random.pick(&blows)
+    }
+
+    /// The fault that hits a node.
+    pub fn against(self, node: usize) -> FaultKind {
+        match self {
+            Self::Kill => FaultKind::Kill { node },
+            Self::PowerLoss { seed } => FaultKind::PowerLoss { node, seed },
+            Self::Partition => FaultKind::Partition { nodes: [node].into() },
+        }
+    }
 }
 
 /// What happens to each request to the store, and to each response.
@@ -164,6 +200,10 @@ impl FaultKind {
             Self::Stalls { .. } => "stalls",
             Self::HandOvers { .. } => "hand_overs",
             Self::Misreads { .. } => "misreads",
+            Self::ItemsStall { .. } => "items_stall",
+            Self::ItemsFull { .. } => "items_full",
+            Self::ItemsFail { .. } => "items_fail",
+            Self::AtTrim(_) => "at_trim",
             Self::Replace { .. } => "replace",
             Self::Join => "join",
             Self::Moves { .. } => "moves",

@@ -1,4 +1,4 @@
-//! Runs with one long outage of a part of the cluster: a disk hangs, a link is cut, a zone fails, or most nodes do. The rest must
+//! Runs with one long outage of a part of the cluster: a disk or an item store hangs, a link is cut, a zone fails, or most nodes do. The rest must
 //! go on, through each of its nodes, and the health must say what does not.
 
 use super::{Actor, Fault, FaultKind, Habit, Plan, Role, Scenario, TablePlan, View};
@@ -13,12 +13,13 @@ impl Plan {
     /// The plan of a seed. The seeds take the outages in turn.
     pub(super) fn outages(seed: u64) -> Self {
         let mut random = Random::new(seed, "outages");
-        let (zones, kinds) = match seed % 5 {
+        let (zones, kinds) = match seed % 6 {
             0 => hung_disk(&mut random),
             1 => cut_link(&mut random),
             2 => lost_zone(&mut random),
             3 => lost_catalog(&mut random),
-            _ => slow_disks(&mut random),
+            4 => slow_disks(&mut random),
+            _ => troubled_item_store(&mut random),
         };
         let nodes = zones.len();
         let table = TablePlan {
@@ -74,6 +75,13 @@ fn hung_disk(random: &mut Random) -> Outage {
     let nodes = [any_node(random, zones)].into();
     let stall_ms = *random.pick(&[OUTAGE_MS, OUTAGE_MS, 1_000]);
     (zones, vec![FaultKind::Stalls { nodes, percent: 100, stall_ms }])
+}
+
+fn troubled_item_store(random: &mut Random) -> Outage {
+    let node = any_node(random, "---");
+    let kind =
+        if random.percent(60) { FaultKind::ItemsStall { node } } else { FaultKind::ItemsFull { node } };
+    ("---", vec![kind])
 }
 
 /// All disks are slow, or two of three hang.

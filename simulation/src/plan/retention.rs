@@ -1,12 +1,17 @@
 //! Runs of a day and a half: long enough to trim records for half a day, and for nodes to be away for hours.
 //!
-//! Heartbeats, elections, the network and the clients are slow, so that most of the time there is little to simulate.
+//! Heartbeats, elections, the network and the clients are slow, so that most of the time there is little to simulate. Around
+//! each fault, writes come in a burst. Half of the faults come after the first day, while records are trimmed.
 
-use super::{Actor, ArchivePlan, Fault, FaultKind, Habit, Plan, Role, Scenario, TablePlan, View};
+use super::{
+    Actor, ArchivePlan, Blow, Fault, FaultKind, Habit, Plan, Role, Scenario, TablePlan, View,
+    storage::item_store_fault,
+};
 use crate::entropy::Random;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
+const RETENTION_MS: u64 = 24 * HOUR_MS;
 
 impl Plan {
     pub(super) fn retention(seed: u64) -> Self {
@@ -30,6 +35,8 @@ impl Plan {
             drift_ppm: (0..nodes).map(|_| random.between(0, 28).cast_signed() - 14).collect(),
             segment_bytes: *random.pick(&[64 << 10, 256 << 10]),
             flush_ms: *random.pick(&[0, 600_000]),
+            round_bytes: 0,
+            erase_within_ms: 0,
             sync_ms: 0,
             early: false,
             upgrades: false,
@@ -116,13 +123,13 @@ fn table(random: &mut Random, at: u64) -> TablePlan {
         partitions: random.between(1, 2) as u32,
         ids: random.between(1, 20),
         places: 1,
-        retention_ms: 24 * HOUR_MS,
+        retention_ms: RETENTION_MS,
         indexes: Vec::new(),
     }
 }
 
 fn actors(random: &mut Random, table: usize) -> Vec<Actor> {
-    let mut roles = Vec::new();
+    let mut roles = vec![Role::Burster { pace_ms: 1_000 }; 2];
     for _ in 0..random.between(1, 2) {
         let (pace_ms, pad_bytes) = (random.between(1, 4) * MINUTE_MS, *random.pick(&[0, 300, 5_000]));
         roles.push(Role::Writer { pace_ms, operations: 10_000, pad_bytes, habit: Habit::Changes });
@@ -142,38 +149,75 @@ fn actors(random: &mut Random, table: usize) -> Vec<Actor> {
 /// Mostly short faults. Some are so long that records are trimmed before the node returns. Only about a third of the
 /// runs set clocks, because retention cannot be checked exactly then.
 fn faults(random: &mut Random, nodes: usize, faults_ms: u64) -> Vec<Fault> {
-    let clocks = random.percent(30);
-    let mut faults: Vec<Fault> = (0..random.between(0, 16))
-        .map(|_| {
-            let node = random.below(nodes as u64) as usize;
-            let other = (node + 1 + random.below(nodes as u64 - 1) as usize) % nodes;
-            let minutes = *random.pick(&[1, 1, 5, 60, 360, 1_500]);
-            let for_ms = random.between(1, minutes * MINUTE_MS);
-            let (half_hour, hours) = (for_ms.min(HOUR_MS / 2), for_ms.min(2 * HOUR_MS));
-            let (kind, for_ms) = match random.below(if clocks { 10 } else { 9 }) {
-                0 => (FaultKind::Kill { node }, for_ms),
-                1 => (FaultKind::PowerLoss { node, seed: random.next() }, for_ms),
-                2 => (FaultKind::PowerLossOfAll { seed: random.next() }, half_hour),
-                // Each failed attempt to connect uses up one port of a turmoil host for good.
-                3 => {
-                    let nodes = (0..nodes).filter(|_| random.percent(40)).collect();
-                    (FaultKind::Partition { nodes }, hours)
-                }
-                4 => (FaultKind::CutOff { node }, hours),
-                5 => (FaultKind::OneWay { from: node, to: other }, hours),
-                // So does each start of a node that soon stops by itself again.
-                6 => (FaultKind::SyncFails { node }, half_hour),
-                7 => (FaultKind::SlowDisk { node, sync_ms: *random.pick(&[1_000, 30_000]) }, hours),
-                8 => (FaultKind::Misreads { node, seed: random.next() }, half_hour),
-                _ => {
-                    let most = *random.pick(&[400, 3_000, 60_000]);
-                    let by_ms = random.between(0, 2 * most).cast_signed() - most.cast_signed();
-                    (FaultKind::Clock { node, by_ms }, for_ms)
-                }
-            };
-            Fault { at_ms: random.below(faults_ms), for_ms, kind }
-        })
-        .collect();
+    let sets_clocks = random.percent(30);
+    let mut faults = Vec::new();
+    for _ in 0..random.between(3, 8) {
+        let early_ms = random.below(RETENTION_MS);
+        faults.push(fault(random, nodes, sets_clocks, early_ms));
+        let late_ms = random.between(RETENTION_MS, faults_ms - 1);
+        faults.push(match random.percent(35) {
+            true => blow_at_trim(random, late_ms),
+            false => fault(random, nodes, sets_clocks, late_ms),
+        });
+    }
     faults.sort_by_key(|fault| fault.at_ms);
     faults
+}
+
+fn blow_at_trim(random: &mut Random, at_ms: u64) -> Fault {
+    let minutes = *random.pick(&[1, 5, 60]);
+    Fault {
+        at_ms,
+        for_ms: random.between(1, minutes * MINUTE_MS),
+        kind: FaultKind::AtTrim(Blow::any(random)),
+    }
+}
+
+fn fault(random: &mut Random, nodes: usize, sets_clocks: bool, at_ms: u64) -> Fault {
+    let node = random.below(nodes as u64) as usize;
+    let other = (node + 1 + random.below(nodes as u64 - 1) as usize) % nodes;
+    let minutes = *random.pick(&[1, 1, 5, 60, 360, 1_500]);
+    let for_ms = random.between(1, minutes * MINUTE_MS);
+    let half_hour_ms = for_ms.min(HOUR_MS / 2);
+    let hours_ms = for_ms.min(2 * HOUR_MS);
+    let (kind, for_ms) = match random.below(if sets_clocks { 13 } else { 11 }) {
+        0 => (FaultKind::Kill { node }, for_ms),
+        1 => (FaultKind::PowerLoss { node, seed: random.next() }, for_ms),
+        2 => (FaultKind::PowerLossOfAll { seed: random.next() }, half_hour_ms),
+        // Each failed attempt to connect uses up one port of a turmoil host for good.
+        3 => {
+            let nodes = (0..nodes).filter(|at| *at == node || (*at != other && random.percent(30))).collect();
+            (FaultKind::Partition { nodes }, hours_ms)
+        }
+        4 => (FaultKind::CutOff { node }, hours_ms),
+        5 => (FaultKind::OneWay { from: node, to: other }, hours_ms),
+        // So does each start of a node that soon stops by itself again.
+        6 => (FaultKind::SyncFails { node }, half_hour_ms),
+        7 => (FaultKind::SlowDisk { node, sync_ms: *random.pick(&[1_000, 30_000]) }, hours_ms),
+        8 => (FaultKind::Misreads { node, seed: random.next() }, half_hour_ms),
+        9 => (FaultKind::KillLeader { group: random.next(), power: None }, hours_ms),
+        10 => (item_store_fault(random, node), hours_ms),
+        _ => {
+            let most = *random.pick(&[400, 3_000, 60_000]);
+            let by_ms = random.between(0, 2 * most).cast_signed() - most.cast_signed();
+            (FaultKind::Clock { node, by_ms }, for_ms)
+        }
+    };
+    Fault { at_ms, for_ms, kind }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_of_the_faults_come_while_records_are_trimmed_and_some_aim_at_a_trim() {
+        let plans: Vec<Plan> = (0..100).map(Plan::retention).collect();
+        for plan in &plans {
+            let late = plan.faults.iter().filter(|fault| fault.at_ms >= RETENTION_MS).count();
+            assert!(late >= 3 && 2 * late == plan.faults.len(), "{:?}", plan.faults);
+        }
+        let aims = |plan: &&Plan| plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::AtTrim(_)));
+        assert!(plans.iter().filter(aims).count() > 75);
+    }
 }

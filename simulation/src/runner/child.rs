@@ -73,6 +73,20 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
+/// The processor time of all children that have ended so far.
+#[expect(unsafe_code, reason = "the standard library has no such call")]
+pub fn cpu_time() -> Duration {
+    // SAFETY: the structure consists of integers, for which zeros are valid.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the call only writes to that structure.
+    let status = unsafe { libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage) };
+    assert_eq!(status, 0, "getrusage fails only for wrong arguments");
+    let time = |time: libc::timeval| {
+        Duration::from_secs(time.tv_sec.unsigned_abs()) + Duration::from_micros(time.tv_usec.unsigned_abs())
+    };
+    time(usage.ru_utime) + time(usage.ru_stime)
+}
+
 /// A build of the simulator.
 #[derive(Clone, Debug)]
 pub struct Program {

@@ -42,6 +42,9 @@ const SHORT: &[&str] = &[
     "fault: sync_fails",
     "fault: slow_disk",
     "fault: misreads",
+    "fault: items_stall",
+    "fault: items_full",
+    "fault: items_fail",
     "fault: replace",
     "fault: join",
     "fault: moves",
@@ -51,6 +54,7 @@ const SHORT: &[&str] = &[
     "path: the replica of a lost node was rebuilt",
     "invariant: election_safety",
     "invariant: catalogs_equal",
+    "invariant: caught_up",
     "invariant: empty_pages",
     "invariant: exactly_one",
     "invariant: gapless",
@@ -78,6 +82,7 @@ const SHORT: &[&str] = &[
     "path: a follower was not told of commits",
     "path: a lazy follower was needed for a commit",
     "path: a read was bad",
+    "path: a record was read by GetRecords",
     "path: flush by itself",
     "path: power lost at a sync",
     "path: power lost behind a vote",
@@ -92,13 +97,17 @@ const SHORT: &[&str] = &[
 
 /// What the scenarios need that trim streams while they are read.
 const TRIMMED_STREAMS: &[&str] = &[
+    "invariant: caught_up",
     "invariant: complete",
     "invariant: delivered",
+    "invariant: erased",
     "invariant: lag",
     "invariant: order_per_key",
     "invariant: resumed",
     "invariant: retention",
     "invariant: trimmed_in_order",
+    "invariant: true_gaps",
+    "path: a fault hit a trim in flight",
     "path: a consumer met the trim horizon",
     "path: a consumer was at risk",
     "path: a replica got a snapshot",
@@ -145,6 +154,8 @@ const SERVICE: &[&str] = &[
 ];
 
 const OUTAGES: &[&str] = &[
+    "fault: items_full",
+    "fault: items_stall",
     "fault: kill",
     "fault: one_way",
     "fault: stalls",

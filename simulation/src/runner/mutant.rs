@@ -16,6 +16,9 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::{plan::Scenario, runner::child::Failure};
 
+/// The folder of the mutants in the workspace.
+pub const FOLDER: &str = "simulation/mutants";
+
 /// One deliberate bug.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,6 +33,9 @@ pub struct Mutant {
     /// The scenario in which its seeds run.
     #[serde(deserialize_with = "scenario")]
     pub scenario: Scenario,
+    /// Whether it breaks a central promise: order, completeness or retention. `--kill-rates` measures those.
+    #[serde(default)]
+    pub central: bool,
     /// The test that catches it, if no run of the simulator is known to.
     pub test: Option<UnitTest>,
     #[serde(rename = "edit")]
@@ -176,7 +182,7 @@ pub enum End {
 /// The run that caught a mutant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Catch {
-    /// `short 17`, or `corpus:7` for a line of the corpus.
+    /// `short 17`, `corpus:7` for a line of the corpus, or `killer:NAME` for the recorded plan.
     pub run: String,
     /// What noticed: an invariant, `panic` or `timeout`.
     pub invariant: String,

@@ -27,6 +27,8 @@ pub enum Place {
     Node(usize),
     /// The network between two nodes.
     Between(usize, usize),
+    /// The object store of the archive.
+    Archive,
     /// The whole cluster.
     Everything,
 }
@@ -90,6 +92,31 @@ impl Health {
             (trouble, place) => trouble == place,
         };
         !self.troubles.iter().any(wrong)
+    }
+
+    /// Whether messages between two nodes arrive in both directions.
+    pub fn are_connected(&self, one: usize, other: usize) -> bool {
+        one == other || self.is_well(Place::Between(one, other))
+    }
+
+    /// Whether a node's disk has no fault. Whether clients reach the node does not matter.
+    pub fn has_good_disk(&self, node: usize) -> bool {
+        let is_of_disk = |trouble: &Trouble| !matches!(trouble.kind, FaultKind::CutOff { .. });
+        !self.troubles.iter().any(|trouble| trouble.place == Place::Node(node) && is_of_disk(trouble))
+    }
+
+    /// Whether the object store of the archive is slow, or loses requests.
+    pub fn has_archive_trouble(&self) -> bool {
+        self.troubles.iter().any(|trouble| trouble.place == Place::Archive)
+    }
+
+    /// How many of these running nodes at most have good disks, and all reach each other.
+    pub fn largest_healthy_set(&self, nodes: &[usize]) -> usize {
+        let Some((first, others)) = nodes.split_first() else { return 0 };
+        let reached: Vec<usize> =
+            others.iter().copied().filter(|other| self.are_connected(*first, *other)).collect();
+        let with_first = if self.has_good_disk(*first) { 1 + self.largest_healthy_set(&reached) } else { 0 };
+        if with_first == nodes.len() { with_first } else { with_first.max(self.largest_healthy_set(others)) }
     }
 
     /// The majorities that are healthy now. A majority keeps its `since` if it still has all nodes it had `before`, and
@@ -185,6 +212,17 @@ fn is_at_rest(partition: &Partition, look: &Look) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_clients_do_not_reach_still_counts_among_the_nodes() {
+        let mut health = Health::default();
+        health.begin(&FaultKind::CutOff { node: 0 }, vec![Place::Node(0)]);
+        assert_eq!(health.largest_healthy_set(&[0, 1, 2]), 3);
+        health.begin(&FaultKind::Hold { one: 0, other: 1 }, vec![Place::Between(0, 1)]);
+        assert_eq!(health.largest_healthy_set(&[0, 1, 2]), 2);
+        health.begin(&FaultKind::DiskFull { node: 2 }, vec![Place::Node(2)]);
+        assert_eq!(health.largest_healthy_set(&[0, 1, 2]), 1);
+    }
 
     #[test]
     fn what_is_over_lasts_until_it_is_forgotten() {

@@ -20,12 +20,12 @@ use watertable_core::{
     },
     partition::Observer,
 };
-use watertable_engine::node::{self, ArchiveKeys, ArchiveSettings, Node, Settings};
+use watertable_engine::node::{self, ArchiveKeys, ArchiveSettings, EraseWithin, Node, Settings};
 use watertable_log::{Crash, MemoryFiles, Writing};
 use watertable_objects::Store;
 use watertable_raft as raft;
-use watertable_runtime::{Environment, MasterKeys, Stores};
-use watertable_storage::{CatalogStore, MemoryItems};
+use watertable_runtime::{Environment, MasterKeys, Stores, Work};
+use watertable_storage::{CatalogStore, ItemsFault, SimulatedItems};
 use watertable_wire::rpc::Secret;
 
 use crate::{
@@ -37,6 +37,11 @@ use crate::{
         store::FaultyStore,
     },
 };
+
+/// Where each node has its log.
+pub const LOG_DIRECTORY: &str = "/data/log";
+/// How often a flush that waits for a stalled item store looks whether that has ended.
+const STALL_POLL: Duration = Duration::from_millis(50);
 
 /// Simulated time since the run began, as seen by the host that is running.
 pub fn elapsed() -> Duration {
@@ -63,6 +68,11 @@ impl Clock {
     fn elapsed_ms(&self) -> i64 {
         let micros = i64::try_from(elapsed().as_micros()).unwrap_or(i64::MAX);
         (micros + micros / 1_000_000 * self.drift_ppm) / 1_000
+    }
+
+    /// How far it is ahead of the true time at a moment of the run, ms; negative: behind.
+    pub fn offset_ms(&self, at: Duration) -> i64 {
+        self.ahead_ms.load(Ordering::Relaxed) + at.as_secs().cast_signed() * self.drift_ppm / 1_000
     }
 
     /// Sets the clock ahead, or back.
@@ -95,6 +105,16 @@ fn timing(plan: &Plan) -> raft::Timing {
         heartbeat: plan.scaled(usual.heartbeat),
         election_min: plan.scaled(usual.election_min),
         election_max: plan.scaled(usual.election_max),
+    }
+}
+
+/// The `--erase-within` of a plan's nodes.
+pub fn erase_within(plan: &Plan) -> EraseWithin {
+    match plan.erase_within_ms {
+        0 => EraseWithin::default(),
+        ms => {
+            EraseWithin::new(Duration::from_millis(ms)).expect("erase_within_ms is a time that nodes accept")
+        }
     }
 }
 
@@ -136,7 +156,9 @@ pub struct Machine {
     /// Its clock.
     pub clock: Arc<Clock>,
     /// The store for items.
-    pub items: MemoryItems,
+    pub items: Arc<SimulatedItems>,
+    /// When the thread of that store does its next step.
+    items_pause_until: Mutex<Duration>,
     /// The store for the catalog.
     pub catalog: CatalogStore,
     /// The node, once it has started.
@@ -191,7 +213,7 @@ impl Machine {
             replace_after: (plan.replace_after_ms > 0).then(|| Duration::from_millis(plan.replace_after_ms)),
             split_bytes: None,
             shard_rollover: (plan.rollover_ms > 0).then(|| Duration::from_millis(plan.rollover_ms)),
-            erase_within: node::EraseWithin::default(),
+            erase_within: erase_within(plan),
             move_rate: if plan.move_rate == 0 { u64::MAX } else { plan.move_rate },
             function_endpoint: None,
             cluster_secret: Some(Secret::of([0; 4])),
@@ -216,7 +238,8 @@ impl Machine {
             stall: Arc::default(),
             misreads: Mutex::default(),
             clock: Arc::new(Clock { drift_ppm, ahead_ms }),
-            items: MemoryItems::new(),
+            items: Arc::new(SimulatedItems::new(Some(plan.round_bytes).filter(|bytes| *bytes > 0))),
+            items_pause_until: Mutex::default(),
             catalog: CatalogStore::memory(),
             node: Mutex::default(),
             life: AtomicU64::new(0),
@@ -291,6 +314,7 @@ impl Machine {
             #[expect(clippy::disallowed_methods, reason = "the disk has no owner here")]
             tokio::spawn(writing);
         }));
+        let store = self.items.clone();
         Environment {
             clock: Arc::new(move || clock.now_ms()),
             monotonic: Arc::new(move || steady.elapsed_ms().unsigned_abs()),
@@ -308,6 +332,7 @@ impl Machine {
             is_clock_synchronised: Arc::new(|| false),
             connections_max: 1000,
             blocking: Arc::new(|work| work()),
+            flushing: Arc::new(move |work| flush_unless_stalled(&store, work)),
             observer: Some(self.observer.clone()),
         }
     }
@@ -379,9 +404,24 @@ impl Machine {
         *lock(&self.stall) = stall;
     }
 
-    /// Whether some writes to its log take longer.
+    /// Whether some writes to its log take longer, or its item store hangs.
     pub fn is_stalled(&self) -> bool {
-        lock(&self.stall).is_some()
+        lock(&self.stall).is_some() || self.items.is_stalled()
+    }
+
+    /// Does what the thread of its item store would do in this step.
+    pub fn advance_items(&self, now: Duration) {
+        let mut pause_until = lock(&self.items_pause_until);
+        if *pause_until <= now {
+            *pause_until = now + self.items.advance();
+        }
+    }
+
+    /// Begins a fault of its item store, and a round that meets the fault: now, or else with the next write.
+    pub fn break_items(&self, fault: ItemsFault) {
+        self.items.set_fault(Some(fault));
+        self.items.flush_after(0);
+        self.items.flush_after(1);
     }
 
     /// Makes its disk read badly, with this seed; `None` ends this.
@@ -411,4 +451,20 @@ impl Machine {
         self.items.crash();
         self.catalog.crash();
     }
+}
+
+/// Does work that flushes an item store: at once, or when the store no longer stalls.
+fn flush_unless_stalled(store: &Arc<SimulatedItems>, work: Work) {
+    if !store.is_stalled() {
+        return work();
+    }
+    let store = store.clone();
+    let waiting = async move {
+        while store.is_stalled() {
+            tokio::time::sleep(STALL_POLL).await;
+        }
+        work();
+    };
+    #[expect(clippy::disallowed_methods, reason = "the disk has no owner here")]
+    tokio::spawn(waiting);
 }

@@ -212,3 +212,14 @@ fn touches_shard(node: &Node, member: &MemberState) -> bool {
         matches!(entry.body, Body::Control(Control::OpenShard { .. } | Control::CloseShard { .. }))
     })
 }
+
+/// Whether a member leads, and has appended a trim that it has not applied.
+pub fn has_trim_in_flight(node: &Node, member: &MemberState) -> bool {
+    let Some((applied, last)) = member.status.applied.zip(member.last) else { return false };
+    if member.status.role != Role::Leader || member.group == GroupId::CATALOG || last <= applied {
+        return false;
+    }
+    let entries = node.log_entries(member.group, applied.index + 1, last.index + 1).unwrap_or_default();
+    let mut entries = entries.into_iter().filter_map(|(_, payload)| Entry::decode(payload).ok());
+    entries.any(|entry| matches!(entry.body, Body::Control(Control::Trim { .. })))
+}

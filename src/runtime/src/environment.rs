@@ -80,6 +80,8 @@ pub struct Environment {
     pub connections_max: usize,
     /// Runs blocking work: on a worker thread; inline in simulation.
     pub blocking: Arc<dyn Fn(Work) + Send + Sync>,
+    /// The same for work that waits for a flush of the item store. A simulation puts it off while that store stalls.
+    pub flushing: Arc<dyn Fn(Work) + Send + Sync>,
     /// Sees every entry that a replica of a partition applies. Only the simulator has one.
     pub observer: Option<Observer>,
 }
@@ -109,6 +111,7 @@ impl Environment {
                 .unwrap_or(usize::MAX)
                 .min(CONNECTIONS_MAX),
             blocking: Arc::new(spawn_blocking),
+            flushing: Arc::new(spawn_blocking),
             observer: None,
         }
     }
@@ -134,17 +137,32 @@ impl Environment {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let (sender, result) = tokio::sync::oneshot::channel();
-        (self.blocking)(Box::new(move || {
-            let _ = sender.send(work()); // the caller may be gone
-        }));
-        result.await.map_err(|_| io::Error::other("the work panicked"))
+        run_with(&*self.blocking, work).await
+    }
+
+    /// Like [`blocking`](Self::blocking), for work that flushes the item store.
+    pub async fn flushing<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        run_with(&*self.flushing, work).await
     }
 
     /// Now, ms since 1970.
     pub fn now_ms(&self) -> u64 {
         (self.clock)()
     }
+}
+
+async fn run_with<T: Send + 'static>(
+    run: &(dyn Fn(Work) + Send + Sync),
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (sender, result) = tokio::sync::oneshot::channel();
+    run(Box::new(move || {
+        let _ = sender.send(work()); // the caller may be gone
+    }));
+    result.await.map_err(|_| io::Error::other("the work panicked"))
 }
 
 /// The cache of items that suits this machine, or the limits of this container or service.

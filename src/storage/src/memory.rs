@@ -1,4 +1,4 @@
-//! Items in memory, for the simulator and for tests: deterministic, without threads, and able to forget what was not
+//! Items in memory, for tests and for nodes without a disk: deterministic, without threads, and able to forget what was not
 //! flushed, as after a loss of power.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,12 +35,6 @@ impl MemoryItems {
     /// The store, for the process under test. All handles share the same store.
     pub fn items(&self) -> Arc<dyn Items> {
         self.store.clone()
-    }
-
-    /// Flushes after this many more writes to the store (0: now). An engine may flush by itself at any moment, also
-    /// between two writes of one operation.
-    pub fn flush_after(&self, writes: u64) {
-        self.memory.flush_after(writes);
     }
 
     /// Simulates a loss of power: forgets everything since the last flush, and opens the store again.

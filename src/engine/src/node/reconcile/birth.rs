@@ -71,7 +71,7 @@ pub(super) async fn give_birth(
 async fn flush(node: Node, children: Vec<GroupId>) {
     loop {
         let items = node.items().clone();
-        if let Ok(Ok(())) = node.environment().blocking(move || items.flush()).await {
+        if let Ok(Ok(())) = node.environment().flushing(move || items.flush()).await {
             return node.unflushed_births().retain(|child| !children.contains(child));
         }
         tokio::time::sleep(RETRY_DELAY).await;

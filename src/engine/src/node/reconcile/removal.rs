@@ -69,7 +69,7 @@ pub(super) async fn delete(node: Node, removals: BTreeMap<GroupId, Removal>) -> 
         return false;
     }
     let items = node.shared.items.clone();
-    let begun = node.environment().blocking(move || {
+    let begun = node.environment().flushing(move || {
         // Record all removals first: after a restart, only the store knows their ranges.
         for (group, removal) in &removals {
             tracing::info!(%group, "replica removed");
@@ -110,7 +110,7 @@ pub(super) async fn remove_unused_keys(node: &Node, catalog: &Catalog) -> bool {
     let groups = catalog.partitions.keys().chain([&GroupId::CATALOG]);
     let groups = Needed { live: groups.map(|id| id.0).collect(), last: catalog.last_group };
     let shared = node.shared.clone();
-    let pruned = node.environment().blocking(move || {
+    let pruned = node.environment().flushing(move || {
         // After a crash, the store could not finish a removal whose items it cannot decrypt.
         shared.items.flush().map_err(io::Error::other)?;
         prune_keys(&shared.data, &shared.environment, &tables, &groups)

@@ -66,7 +66,7 @@ impl Flushes {
             return permitted;
         }
         let items = node.shared.items.clone();
-        match node.shared.environment.blocking(move || items.flush()).await {
+        match node.shared.environment.flushing(move || items.flush()).await {
             Ok(Ok(())) => return cuts,
             Ok(Err(error)) => tracing::warn!(%error, "items were not flushed: logs are kept"),
             Err(error) => tracing::warn!(%error, "items were not flushed: logs are kept"),
