@@ -9,7 +9,7 @@ run_clippy() { cargo clippy "$@" --all-targets --locked -- -D warnings; }
 check_one_build() {
     local manifest status=0
     compiles_nothing run -- --version || status=1
-    for manifest in src/*/Cargo.toml; do
+    for manifest in src/*/Cargo.toml simulation/Cargo.toml; do
         compiles_nothing test --manifest-path "$manifest" --no-run || status=1
     done
     return "$status"

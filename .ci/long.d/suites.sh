@@ -18,7 +18,7 @@ add_suite() {
 }
 
 # Fixed seeds for each scenario of the simulator.
-declare -A seed_counts=([short]=6 [trimming]=6 [delivery]=6 [service]=6 [outages]=5 [transactions]=20 [archive]=20
+declare -A seed_counts=([short]=6 [trimming]=6 [delivery]=6 [service]=6 [outages]=6 [transactions]=20 [archive]=20
     [leaders]=16 [races]=36)
 
 # Within a kind, the suites start in this order.
@@ -95,7 +95,7 @@ run_simulator_suite() {
     determinism) part "$name" "$simulator" meta --seeds 0..2 --timeout 1800 ;;
     unit-tests)
         depends_on "${product_sources[@]}" simulation
-        part "$name" cargo test --locked --profile checked --package simulation
+        part "$name" cargo test --locked --profile checked --package simulation --bins
         ;;
     *) part "$name" "$simulator" run --scenario "$short_name" --seeds "0..${seed_counts[$short_name]}" --timeout 1800 ;;
     esac
