@@ -62,6 +62,12 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} hangs or is slow"
           description: "Other nodes take over where they can. See docs/recovery.md, A slow or hung disk."
+      - alert: WatertableErasureBehind
+        expr: watertable_log_erasure_backlog_seconds > 1800
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not erased trimmed records from its log in time"
+          description: "The node's log gives the cause. See docs/guarantees.md, Erasure."
       - alert: WatertableItemsDamaged
         expr: watertable_storage_damaged == 1
         labels: { severity: critical }

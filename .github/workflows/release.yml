@@ -29,7 +29,7 @@ jobs:
           MACOSX_DEPLOYMENT_TARGET: "11.0"
         run: |
           rustup update stable
-          cargo build --profile production --locked --bin watertable
+          cargo build --profile production --locked --package watertable --bin watertable
           PROGRAM=target/production/watertable deploy/package wheel npm
       - name: Install the packages, and run the guide with them
         run: tests/run --program target/dist/watertable packages manual/in_tests

@@ -4,7 +4,9 @@
 use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
 
 use watertable::client::{Client, StreamViewType, WriteOptions};
+use watertable::model::Item;
 
+use crate::support::clock::Clock;
 use crate::support::cluster::{Cluster, run_in, until};
 use crate::support::sample;
 
@@ -18,6 +20,10 @@ const SEARCHED_BYTES: u64 = 256 << 10;
 fn value_of(table: &str) -> String {
     let seed = table.bytes().map(u64::from).sum::<u64>();
     format!("{:016x}{:016x}", sample::noise(seed), sample::noise(!seed))
+}
+
+fn item_of(table: &str) -> Item {
+    sample::item([("id", sample::s("1")), ("secret", sample::s(value_of(table)))])
 }
 
 /// The tables whose value is in a file below a folder.
@@ -43,9 +49,7 @@ async fn write(cluster: &Cluster, client: &Client, name: &str, has_stream: bool)
     let new = sample::table(name, has_stream.then_some(StreamViewType::NewImage));
     client.create_table(&new).await.expect("a table is created");
     cluster.everywhere(&new.name).await;
-    let mut item = sample::key("1");
-    item.insert(sample::name("secret"), sample::s(value_of(name)));
-    client.put_item(&new.name, &item, WriteOptions::default()).await.expect("an item is put");
+    client.put_item(&new.name, &item_of(name), WriteOptions::default()).await.expect("an item is put");
 }
 
 #[tokio::test]
@@ -81,6 +85,17 @@ async fn trimmed_and_discarded_records_leave_the_files_of_an_idle_node_and_other
     for name in ["trimmed", "discarded", "kept"] {
         let table = sample::table_name(name);
         let item = client.get_item(&table, &sample::key("1"), true).await.expect("it is read");
-        assert_eq!(item.expect("the item stays")[&sample::name("secret")], sample::s(value_of(name)));
+        assert_eq!(item, Some(item_of(name)));
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_few_changes_of_a_table_without_a_stream_are_erased_when_they_are_old() {
+    let (cluster, mut clock) = Clock::start_cluster_with(1, &["--erase-within", "10s"]).await;
+    write(&cluster, &cluster.client(), "kept", false).await;
+    let log = cluster.nodes[0].data.join("log");
+    assert_eq!(tables_in(&log), BTreeSet::from(["kept"]));
+    clock.advance(4);
+    until("the change being erased", async || tables_in(&log).is_empty().then_some(())).await;
 }

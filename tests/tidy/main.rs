@@ -232,8 +232,9 @@ fn blocking_calls(source: &Source) -> Vec<(usize, String)> {
         let call = BLOCKING.iter().find(|call| line.contains(**call))?;
         let function = lines[..=at].iter().rposition(|line| line.contains("fn ")).unwrap_or(at);
         // A function that is itself called `block_on` is found where it is called.
-        let is_excused =
-            |line: &&str| ["aside(", "blocking(", "fn block_on<"].iter().any(|it| line.contains(it));
+        let is_excused = |line: &&str| {
+            ["aside(", "blocking(", "flushing(", "fn block_on<"].iter().any(|it| line.contains(it))
+        };
         let advice =
             format!("`{call}` may block the runtime: call it in `Environment::blocking` or `storage::aside`");
         (!lines[function..=at].iter().any(is_excused)).then_some((at + 1, advice))

@@ -40,9 +40,8 @@ pub fn start(settings: Settings, environment: Environment) -> BoxFuture<'static,
 
 async fn run(settings: Settings, environment: Environment) -> Result<Node, StartError> {
     let timing = settings.timing;
-    let erase_within = settings.erase_within;
     let StartedNode { node, connections } = node::start(settings, environment).await?;
-    controller::start(&node, timing, erase_within);
+    controller::start(&node, timing);
     backups::start(&node);
     let feeds = Feeds::start(node.clone());
     let services = grpc::routes();

@@ -42,11 +42,11 @@ mod watchdog;
 
 use watertable_raft as raft;
 
-use crate::node::{EraseWithin, Node};
+use crate::node::Node;
 
 /// Starts the controller's tasks. They run until the node stops.
-pub fn start(node: &Node, timing: raft::Timing, erase_within: EraseWithin) {
-    node.spawn("disk", disk::run(node.clone(), timing.heartbeat * 5 / 2, erase_within));
+pub fn start(node: &Node, timing: raft::Timing) {
+    node.spawn("disk", disk::run(node.clone(), timing.heartbeat * 5 / 2));
     let watched = node.clone();
     node.spawn("impairments", async move { watched.watch_impairments(timing.heartbeat * 5 / 2).await });
     node.spawn("rotation", credentials::rotate_secret(node.clone()));

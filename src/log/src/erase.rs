@@ -36,7 +36,7 @@ const HOLE_BYTES_MAX: u64 = 1 << 20;
 const FOUND_DIVISOR: u32 = 16;
 
 /// One step of erasing, for [`Log::erase`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Erasure {
     /// Ends the segment with this sequence, which is the last of its lane.
     End(u64),
@@ -73,10 +73,19 @@ impl Log {
                 erasures.push(Erasure::Clean(sequence));
             }
         }
-        if shared.keeper.has_due_spare(now) {
+        if shared.keeper.next_spare_due().is_some_and(|due| due <= now) {
             erasures.push(Erasure::Spares);
         }
         erasures
+    }
+
+    /// For how long the oldest leftovers have been due; zero: none are due.
+    pub fn erasure_backlog(&self) -> Duration {
+        let shared = &self.0.shared;
+        let of_segments =
+            shared.leftovers.all().into_iter().filter_map(|(_, deadlines)| deadlines.earliest());
+        let earliest = of_segments.chain(shared.keeper.next_spare_due()).min();
+        earliest.map_or(Duration::ZERO, |due| (shared.options.clock)().saturating_sub(due))
     }
 
     /// Does one step. Blocks while it reads and writes. An error harms nothing, and the step stays due.

@@ -235,7 +235,23 @@ fn on_a_full_disk_erasing_fails_without_refusing_appends_and_stays_due() {
         fixture.log.due_erasures().into_iter().map(|erasure| ask(|done| fixture.log.erase(erasure, done)));
     assert!(matches!(results.collect::<Vec<_>>()[..], [Ok(()), Err(Error::Full { .. })]));
     fixture.append(G, 4..5);
+    fixture.seconds.fetch_add(7, Ordering::Relaxed);
+    assert_eq!(fixture.log.erasure_backlog(), Duration::from_secs(7));
     fixture.disk.set_capacity(None);
     fixture.pass(0);
     assert_eq!(fixture.on_disk(G), [2, 3, 4]);
+    assert_eq!(fixture.log.erasure_backlog(), Duration::ZERO);
+}
+
+#[test]
+fn a_lane_that_is_idle_since_its_erasure_still_takes_the_entries_that_free_a_full_disk() {
+    let fixture = Fixture::new(Options { segment_bytes: 1 << 20, free_bytes_min: 8192, ..small() });
+    fixture.append(G, 0..4);
+    fixture.trim(G, 1);
+    fixture.pass(DELAY_S);
+    assert_eq!(fixture.on_disk(G), [2, 3]);
+    fixture.disk.set_capacity(Some(fixture.disk.used_bytes()));
+    fixture.log.look_at_disk();
+    assert!(fixture.log.is_full() && !fixture.log.is_crammed());
+    fixture.append(G, 4..5);
 }

@@ -147,9 +147,9 @@ impl Keeper {
         lock(&self.jobs).spares.pop()
     }
 
-    /// Whether the old frames of a spare are due to be erased.
-    pub(crate) fn has_due_spare(&self, now: Duration) -> bool {
-        lock(&self.jobs).spares.iter().any(|spare| spare.is_due(now))
+    /// When the old frames of a spare are due to be erased next.
+    pub(crate) fn next_spare_due(&self) -> Option<Duration> {
+        lock(&self.jobs).spares.iter().filter_map(|spare| spare.due).min()
     }
 
     /// Overwrites the spares that are due with zeros.

@@ -116,7 +116,15 @@ impl Writer {
         if let Some(active) = &self.lanes[lane as usize].active {
             active.segment.end_early();
         }
-        self.roll(lane, Reason::Erasure)
+        self.roll(lane, Reason::Erasure)?;
+        // The lane may get no write for long, and only writes make the keeper allocate space ahead. Without that space the
+        // log would be crammed once the disk is full, and would refuse the very entries that free space.
+        let segment = &self.lanes[lane as usize].active.as_ref().expect("the segment just made").segment;
+        let reserve_bytes = segment.capacity / RESERVE_DIVISOR;
+        if let Err(error) = segment.fill(&*self.shared.files, 2 * reserve_bytes) {
+            tracing::warn!(%error, file = ?segment, "could not allocate the reserve of a new segment");
+        }
+        Ok(())
     }
 
     /// Seals a lane's segment and makes another. The current batch must be empty.

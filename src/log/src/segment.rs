@@ -418,7 +418,7 @@ impl Segment {
 
     /// Notes that it is about to be sealed, however little of it is written.
     pub(crate) fn end_early(&self) {
-        self.is_sparse.store(self.filled() < self.capacity, Ordering::Release);
+        self.is_sparse.fetch_or(self.filled() < self.capacity, Ordering::AcqRel);
     }
 
     /// Whether its file has all its blocks, as a spare must.

@@ -1,13 +1,12 @@
-//! Checks whether the disk has free space and the items are intact, reclaims the space of deleted data, and erases
-//! trimmed records. This task never waits for a group: a group may itself wait for this node to accept entries, which the
-//! node does only after this task has found free space.
+//! Checks whether the disk has free space and the items are intact, and reclaims the space of deleted data. This task never
+//! waits for a group: a group may itself wait for this node to accept entries, which the node does only after this task has
+//! found free space.
 
 use tokio::{sync::oneshot, time::Duration};
-use watertable_log::{Done, Log};
 use watertable_storage::{Reclaimed, Trouble};
 
 use super::damage;
-use crate::node::{EraseWithin, Node};
+use crate::node::Node;
 
 /// Pause between two checks for garbage in the item store, and between two steps of reclaiming it.
 const ITEMS_PAUSE: Duration = Duration::from_secs(1);
@@ -16,13 +15,12 @@ const STEP_PAUSE: Duration = Duration::from_millis(20);
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
-pub(super) async fn run(node: Node, interval: Duration, erase_within: EraseWithin) {
-    futures::future::join5(
+pub(super) async fn run(node: Node, interval: Duration) {
+    futures::future::join4(
         check(&node, interval),
         damage::run(&node, interval),
         reclaim_items(&node),
         compact_log(&node),
-        erase_log(&node, erase_within.check_interval()),
     )
     .await;
 }
@@ -97,43 +95,13 @@ async fn compact_log(node: &Node) {
         let log = node.log().clone();
         let sparse = node.environment().blocking(move || log.sparse_segments()).await.unwrap_or_default();
         for sequence in sparse {
-            if let Some(error) = error_of(node, move |log, done| log.compact(sequence, done)).await {
+            let (log, (sender, done)) = (node.log().clone(), oneshot::channel());
+            let compact = move || log.compact(sequence, Box::new(move |result| drop(sender.send(result))));
+            if node.environment().blocking(compact).await.is_ok()
+                && let Ok(Err(error)) = done.await
+            {
                 tracing::warn!(sequence, %error, "could not compact a segment of the log");
             }
         }
     }
-}
-
-/// Erases the bytes of trimmed entries from the files of the log.
-async fn erase_log(node: &Node, interval: Duration) {
-    let mut was_failing = false;
-    loop {
-        tokio::time::sleep(interval).await;
-        let mut failure = None;
-        for erasure in node.log().due_erasures() {
-            let error = error_of(node, move |log, done| log.erase(erasure, done)).await;
-            tracing::debug!(?erasure, ?error, "a step of erasing");
-            failure = failure.or(error);
-        }
-        match (&failure, was_failing) {
-            (Some(error), false) => {
-                tracing::warn!(%error, "could not erase trimmed records from the log; retrying")
-            }
-            (None, true) => tracing::info!("trimmed records are erased from the log again"),
-            _ => {}
-        }
-        was_failing = failure.is_some();
-    }
-}
-
-/// Does blocking work on the log, and waits for its result. Returns the error, if there is one.
-async fn error_of(
-    node: &Node,
-    work: impl FnOnce(&Log, Done) + Send + 'static,
-) -> Option<watertable_log::Error> {
-    let log = node.log().clone();
-    let (sender, result) = oneshot::channel();
-    let done: Done = Box::new(move |result| drop(sender.send(result)));
-    node.environment().blocking(move || work(&log, done)).await.ok()?;
-    result.await.ok()?.err()
 }

@@ -241,6 +241,8 @@ impl Node {
         plain("log_full", "1 while the disk is full and writes are refused.", u64::from(stats.full));
         let is_stalled = self.shared.peers.is_stalled(self.id());
         plain("log_stalled", "1 while the disk hangs or is slow.", u64::from(is_stalled));
+        let help = "For how long trimmed records have been due to be erased from the log.";
+        plain("log_erasure_backlog_seconds", help, self.log().erasure_backlog().as_secs());
         let help = "Nodes that this one reaches only through another.";
         plain("cluster_links_cut", help, self.shared.peers.cut_off().len() as u64);
         plain("storage_items_bytes", "Disk taken by the items.", self.shared.items.size_bytes());

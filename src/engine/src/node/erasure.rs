@@ -7,7 +7,9 @@
 //! | The receiver of a snapshot begins to catch up | `shards::copy` | A twentieth |
 //! | The item store is flushed, so that the log can be cut | `shards::flushes` | An eighth. The wait can begin again once |
 //! | The dead entries wait for their segment to be freed | the log's `erase_delay` | A half, less [`FIXED_DELAYS`] |
-//! | The next check comes, and the segments are copied | `controller::disk` | The rest |
+//! | The next check comes, and the segments are copied | [`eraser`] | The rest |
+
+pub(super) mod eraser;
 
 use std::time::Duration;
 
@@ -63,6 +65,12 @@ impl EraseWithin {
         (self.0 / 20).min(CHECK_INTERVAL_MAX)
     }
 
+    /// The pause after a step has failed, which had failed so many times before.
+    pub(crate) fn retry_pause(self, earlier_failures: u32) -> Duration {
+        let doubled = self.check_interval().saturating_mul(2u32.saturating_pow(earlier_failures));
+        doubled.min(self.0 / 20)
+    }
+
     /// The age at which a change of a table without a stream is trimmed, however few changes the table has.
     pub(crate) fn quiet_log_age(self) -> Duration {
         self.0 / 8
@@ -114,6 +122,12 @@ mod tests {
             let waits = until_cut + within.log_delay() + within.check_interval();
             assert!(waits <= promised * 17 / 20, "{waits:?} of {promised:?}");
         }
+    }
+
+    #[test]
+    fn a_step_that_keeps_failing_is_tried_less_and_less_often_but_in_time() {
+        let pauses = [0, 1, 6, 7, u32::MAX].map(|failures| EraseWithin::default().retry_pause(failures));
+        assert_eq!(pauses.map(|pause| pause.as_secs()), [10, 20, 640, 720, 720]);
     }
 
     #[test]

@@ -453,6 +453,8 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     tasks.spawn("clock", clock.clone().run(environment, data, settings.timing.heartbeat, others));
     tasks.spawn("sample", node.clone().sample_load());
     tasks.spawn("trimmer", trimmer::run(node.clone()));
+    let (log, environment) = (node.log().clone(), node.environment().clone());
+    tasks.spawn("eraser", erasure::eraser::run(log, environment, node.shared.erase_within));
     tasks.spawn("offload", offload::run(node.clone()));
     let expelled = node.clone();
     tasks.spawn("expelled", async move {

@@ -439,7 +439,8 @@ fn is_birth(state: &PartitionState, index: u64) -> bool {
 }
 
 /// Whether a log without a stream pins segments although every replica has all of it. While one is away, the log stays:
-/// otherwise that one would have to copy all items of a partition in which little or nothing has changed.
+/// otherwise that one would have to copy all items of a partition in which little or nothing has changed. The
+/// promise of erasure comes first, though: [`quiet_horizon`] trims old changes also while a replica is away.
 fn pins_needlessly(log: &Log, replica: &Replica, state: &PartitionState) -> bool {
     let (group, applied) = (replica.group.id(), state.applied.map(|applied| applied.index));
     state.shards.is_empty()
