@@ -60,7 +60,9 @@ impl Warning {
                 };
                 nodes.iter().map(slow).collect()
             }
-            _ => Vec::new(),
+            // They change the cluster, and harm nothing.
+            FaultKind::Moves { .. } | FaultKind::Splits { .. } => Vec::new(),
+            _ => panic!("`honest` must be told which warning fits {fault:?}"),
         }
     }
 

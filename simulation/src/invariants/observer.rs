@@ -23,7 +23,7 @@ use crate::{
 /// What hinders trimming and erasing is noted at one look in this many.
 const LOOKS_PER_NOTE: u64 = 5;
 /// The files of the logs are searched so many times within the time that nodes have for erasing.
-const SEARCHES: u64 = 2;
+const SEARCHES: u64 = 10;
 
 /// Looks into the nodes regularly.
 pub struct Observer {

@@ -116,8 +116,8 @@ fn known(history: &History) -> BTreeMap<(&str, &str), Records> {
                 let made = made
                     .unwrap_or_else(|| created.saturating_sub(history.clocks_ran).min(lifetime.committed));
                 // After a clock was far ahead, records carry its time and are kept longer (docs/cluster.md, "Clocks").
-                let is_ahead =
-                    created > lifetime.committed + 2 * history.clocks_set + history.clocks_ran + CLOCKS;
+                let latest = lifetime.committed + 2 * history.clocks_set + history.clocks_ran + CLOCKS;
+                let is_ahead = history.clocks_jumped && created > latest;
                 let aging = if is_ahead { created } else { lifetime.committed };
                 let known = Known { made, seen: NEVER, lifetime, aging, partition, splits };
                 records.insert(record.sequence_number.clone(), known);
