@@ -12,7 +12,7 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
 };
 
 use bytes::Bytes;
@@ -56,6 +56,8 @@ pub(super) struct Compacted {
     runs: BTreeMap<(GroupId, u64), SealedFrames>,
     /// How many entries it holds.
     entries: u64,
+    /// Where the writer leaves the error if it cannot put the copy in place.
+    failure: Arc<Mutex<Option<Error>>>,
 }
 
 /// Whether a run is in a segment that may be compacted.
@@ -167,7 +169,7 @@ impl Remains {
         let segment = Segment::new(file, from.path.clone(), &header, header.capacity, encryption);
         let mut segment = segment.expect("the original has its key");
         segment.generation = from.generation + 1;
-        Ok(Compacted { path: path.into(), segment, runs, entries })
+        Ok(Compacted { path: path.into(), segment, runs, entries, failure: Arc::default() })
     }
 }
 
@@ -264,8 +266,10 @@ impl Log {
         let shared = &self.0.shared;
         match copy(shared, remains) {
             Ok(compacted) => {
+                let failure = compacted.failure.clone();
                 lock(&shared.compacted).push(compacted);
-                self.sync(done); // the writer looks for copies after every batch
+                // The writer looks for copies after every batch, before it reports the batch's results.
+                self.sync(Box::new(move |synced| done(lock(&failure).take().map_or(synced, Err))));
             }
             Err(error) => done(Err(error)),
         }
@@ -291,11 +295,14 @@ impl Writer {
         let waiting = std::mem::take(&mut *lock(&self.shared.compacted));
         for compacted in waiting {
             let (files, path) = (self.shared.files.clone(), compacted.path.clone());
-            if self.can_replace(&compacted) && files.rename(&path, &compacted.segment.path).is_ok() {
-                self.replace(compacted);
-            } else {
-                let _ = files.remove(&path); // or the next start does
+            if self.can_replace(&compacted) {
+                let Err(error) = files.rename(&path, &compacted.segment.path) else {
+                    self.replace(compacted);
+                    continue;
+                };
+                *lock(&compacted.failure) = Some(Error::io("replace", &compacted.segment.path)(error));
             }
+            let _ = files.remove(&path); // or the next start does
         }
     }
 

@@ -148,6 +148,24 @@ fn a_recycled_file_is_cleared_whether_it_waits_or_is_used_again() {
 }
 
 #[test]
+fn the_unused_end_of_a_recycled_segment_is_cleared_as_soon_as_the_segment_is_sealed() {
+    let fixture = Fixture::new(small());
+    (0..200).for_each(|index| fixture.append(G, index..index + 1));
+    fixture.trim(G, 199);
+    // Each of these entries leaves too little room for the next one, so each segment is sealed half full.
+    for index in 0..8 {
+        let entry = Bytes::from(vec![7; fixture.options.segment_bytes as usize / 2]);
+        ask(|done| fixture.log.append(OTHER, vec![(Position::new(1, index), entry)], done)).unwrap();
+    }
+    let before = fixture.on_disk(G).len();
+    fixture.pass(0);
+    assert!(fixture.on_disk(G).len() < before, "{before} entries are still there");
+    assert_eq!(fixture.log.stats().compacted, 0);
+    fixture.pass(DELAY_S);
+    assert_eq!(fixture.on_disk(G), [0; 0]);
+}
+
+#[test]
 fn leftovers_of_an_earlier_process_are_found_and_erased_soon() {
     let fixture = Fixture::new(small());
     for index in 0..60 {

@@ -150,7 +150,9 @@ async fn off(client: &Client, table: &str) -> Result<Vec<String>, Error> {
         }
     }
     if arns.is_empty() {
-        return Err(Error::Negative(format!("table {table} has no stream that is off and has records")));
+        return Err(Error::Negative(format!(
+            "table {table} has no stream that is off and has records; `stream disable` turns a stream off"
+        )));
     }
     Ok(arns)
 }
