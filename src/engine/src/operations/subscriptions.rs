@@ -12,7 +12,7 @@ use watertable_core::{
     stream::{Cursor, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
 
-use super::{invalid, streams::sequence_number};
+use super::streams::sequence_number;
 use crate::{
     feeds::{LogReader, Resolver, StreamShard, check_interval},
     guard::Guarded,
@@ -29,9 +29,6 @@ pub async fn begin(
     start: Start,
     resume: BTreeMap<&str, &str>,
 ) -> Result<SubscriptionStart, Error> {
-    if matches!(start, Start::Timestamp(ms) if ms > caller.now_ms()) {
-        return Err(invalid("Timestamp must not be in the future"));
-    }
     let resume = resume.into_iter().filter_map(|(shard, number)| Some((ShardId::parse(shard)?, number)));
     let resume =
         resume.map(|(shard, number)| Ok((shard, sequence_number(number)?))).collect::<Result<_, Error>>()?;

@@ -65,6 +65,12 @@ impl Node {
             Start::Timestamp(ms) => tree.unplaced(&positions, ms),
             Start::TrimHorizon | Start::At(_) | Start::After(_) => Vec::new(),
         };
+        // A client that began at `LATEST` reconnects with a time of its own clock, which may be ahead. That time does not
+        // matter if the client's positions cover all shards.
+        let is_needed = resume.is_empty() || !unplaced.is_empty();
+        if is_needed && matches!(start, Start::Timestamp(ms) if ms > self.now_ms()) {
+            return Err(Error::Invalid("Timestamp must not be in the future".to_owned()));
+        }
         let newest: BTreeMap<_, _> = unplaced.iter().map(|span| (span.id.group, *span)).collect();
         let starts = stream::iter(newest.into_values()).map(|span| async move {
             Ok::<_, Error>((span.id.group, self.locate_start(arn, span, start).await?))
