@@ -242,6 +242,7 @@ async fn the_items_of_a_deleted_table_give_their_space_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_split_waits_for_replicas_that_have_not_applied_their_log() {
     let mut cluster = Cluster::unstarted(3).await;
     let root = cluster.root().canonicalize().expect("it exists");

@@ -111,6 +111,7 @@ async fn a_node_of_the_newest_release_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_with_sled_and_a_cut_catalog_log_is_upgraded() {
     upgrade(&newest_release(), "sled", "sled").await;
 }

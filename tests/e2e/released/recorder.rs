@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! WATERTABLE_RECORD=/path/to/checkout WATERTABLE_RECORD_PROGRAM=/path/to/checkout/target/debug/watertable \
-//!     cargo test --test e2e released::recorder
+//!     cargo test --test e2e released::recorder -- --ignored
 //! ```
 //!
 //! - `WATERTABLE_RECORD=format` instead writes `format-N` with this version, after `format::NEWEST` has risen.
@@ -49,6 +49,7 @@ pub fn variable(name: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_is_recorded_can_be_replayed() {
     match variable("WATERTABLE_RECORD").as_deref() {
         None => {
