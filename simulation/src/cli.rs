@@ -161,7 +161,8 @@ impl Target {
         }
         anyhow::ensure!(self.scenario.is_none(), "--scenario is for seeds: a plan knows its own");
         if let Some(mutant) = self.target.strip_prefix(KILLER) {
-            let killer = killers::read(&Workspace::here()?.root)?.remove(mutant);
+            let killer =
+                killers::read(&Workspace::here().context("run this in the repository")?.root)?.remove(mutant);
             return Ok(killer.with_context(|| format!("{} has no plan for `{mutant}`", killers::FILE))?.plan);
         }
         match self.target.strip_prefix(CORPUS) {

@@ -71,6 +71,7 @@ pub enum View {
 
 /// A table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct TablePlan {
     /// What its stream shows; `None`: it begins without a stream.
     pub view: Option<View>,
@@ -107,7 +108,7 @@ pub enum Habit {
 
 /// What an actor does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Role {
     /// Writes and reads items.
     Writer {
@@ -245,6 +246,7 @@ pub enum Role {
 
 /// A user of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Actor {
     /// Its own seed.
     pub seed: u64,
@@ -259,6 +261,7 @@ const HEARTBEAT_MS: u64 = 100;
 
 /// The plan of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The seed that decided the plan. It also seeds everything without a seed of its own.
     pub seed: u64,

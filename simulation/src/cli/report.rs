@@ -180,7 +180,7 @@ impl Report {
         if let Some(Work { simulated_seconds, requests, faults }) = self.per_cpu_second {
             writeln!(
                 out,
-                "for each of {:.0} CPU-seconds: {simulated_seconds:.1} simulated seconds, {requests:.0} requests, {faults:.2} faults",
+                "per CPU-second: {simulated_seconds:.1} simulated seconds, {requests:.0} requests, {faults:.2} faults ({:.0} CPU-seconds in all)",
                 self.cpu_seconds
             )?;
         }
@@ -262,7 +262,7 @@ fault: crash        0      0
 path: snapshot      1      7
 
 3 passed, 1 failed in 2.0 s: 0.0 seeds/s, 0.00 simulated hours, 0 operations
-for each of 4 CPU-seconds: 7.5 simulated seconds, 200 requests, 0.75 faults
+per CPU-second: 7.5 simulated seconds, 200 requests, 0.75 faults (4 CPU-seconds in all)
 the time was over before 5 seeds were started
 never exercised, though it must be: fault: crash
 

@@ -36,7 +36,7 @@ pub struct Run {
     /// What they are run as.
     #[arg(long, default_value = "short")]
     scenario: Scenario,
-    /// Run those that once showed something before.
+    /// First run the plans that once revealed a bug.
     #[arg(long)]
     corpus: bool,
     #[command(flatten)]

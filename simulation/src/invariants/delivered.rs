@@ -109,6 +109,16 @@ pub fn is_told_of_loss(history: &History, receiver: &Receiver, place: Place, unt
     is_described || is_told_by_batch(history, receiver, place, until)
 }
 
+/// Whether a receiver has learnt of a record's loss in the end. A consumer's program need not ask for a description, so it must
+/// be told by a batch while the record's stream exists.
+fn knows_of_loss(history: &History, receiver: &Receiver, place: Place) -> bool {
+    if receiver.is_function || history.may_be_gone(place.stream, NEVER - 1) {
+        is_told_of_loss(history, receiver, place, NEVER)
+    } else {
+        is_told_by_batch(history, receiver, place, NEVER)
+    }
+}
+
 /// Describes a record that a receiver is owed but has not got; `None`: there is no such record.
 pub fn missing(history: &History) -> Option<String> {
     history.receivers.iter().find_map(|receiver| {
@@ -120,7 +130,7 @@ pub fn missing(history: &History) -> Option<String> {
             .collect();
         let Place { shard, record, .. } = owed(history, receiver).find(|place| {
             !done.contains(&(place.key, place.stream.arn.as_str(), &place.record.sequence_number))
-                && !is_told_of_loss(history, receiver, *place, NEVER)
+                && !knows_of_loss(history, receiver, *place)
         })?;
         Some(format!("{} was not given {} of {}", receiver.name, show::record(record), shard.id))
     })

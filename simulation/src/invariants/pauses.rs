@@ -3,7 +3,10 @@
 //!
 //! Whether nodes run, have good disks and reach each other is taken from the world, not from what the nodes believe.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use watertable_core::{
     catalog::{Catalog, Partition, Table},
@@ -115,8 +118,8 @@ pub struct Pauses {
     leaders: BTreeMap<GroupId, Vec<Leader>>,
     /// Whether a node may still know a clock as being too far off. It keeps that figure while the clock's node is away.
     are_clocks_in_doubt: bool,
-    /// How often nodes have started.
-    starts: u64,
+    /// The machines that ran at the last look, each with the number of its life.
+    running: BTreeSet<(usize, u64)>,
     /// Whether a node may not have met all others since it started.
     has_strangers: bool,
 }
@@ -152,8 +155,10 @@ impl Pauses {
         let disagree = cluster.world.clocks_apart_ms() > CLOCKS_APART_MS_MAX;
         self.are_clocks_in_doubt = disagree || (self.are_clocks_in_doubt && !is_whole);
 
-        let starts = cluster.world.machines.iter().map(|machine| machine.life() + 1).sum();
-        let has_started = std::mem::replace(&mut self.starts, starts) != starts;
+        let life_of = |number: &usize| (*number, cluster.world.machines[*number].life());
+        let running: BTreeSet<_> = cluster.look.keys().map(life_of).collect();
+        let has_started = !running.is_subset(&self.running);
+        self.running = running;
         let had_strangers = self.has_strangers;
         self.has_strangers = has_started || (had_strangers && !is_whole);
         if self.has_strangers {

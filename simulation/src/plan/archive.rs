@@ -10,6 +10,7 @@ const OPENING_MS: u64 = 1_000;
 
 /// The nodes' settings of the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ArchivePlan {
     /// How often changes are archived.
     pub interval_ms: u64,
@@ -19,6 +20,7 @@ pub struct ArchivePlan {
 
 /// The habits of an archivist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Archivist {
     /// The number of partitions of each table.
     pub partitions: u32,

@@ -17,6 +17,7 @@ pub enum Habits {
 
 /// A function and its trigger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct FunctionPlan {
     /// Most records in a batch.
     pub batch_size: u32,

@@ -8,6 +8,7 @@ use crate::{entropy::Random, plan::CLIENT_HOSTS};
 
 /// A fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Fault {
     /// When it begins, simulated ms.
     pub at_ms: u64,
@@ -29,7 +30,7 @@ impl Fault {
 
 /// The kinds of faults. Nodes are counted from 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum FaultKind {
     /// The process dies.
     Kill { node: usize },
@@ -139,6 +140,7 @@ impl Blow {
 
 /// What happens to each request to the store, and to each response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct StoreFault {
     /// How many of them are lost.
     pub lost_percent: u64,

@@ -28,6 +28,7 @@ pub enum Held {
 
 /// A secondary index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct IndexPlan {
     /// Whether it is a local index.
     pub is_local: bool,
