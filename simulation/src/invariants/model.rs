@@ -376,6 +376,7 @@ impl Model {
                         readings.push(Reading {
                             records: (from..to).map(seen).collect(),
                             empties: vec![empty],
+                            lasts: to == shard.records.len() && shard.ending.is_none(),
                             ended: (to == shard.records.len()
                                 && shard.ending.is_some()
                                 && self.dice.one_in(2))
