@@ -233,7 +233,7 @@ fn blocking_calls(source: &Source) -> Vec<(usize, String)> {
         let function = lines[..=at].iter().rposition(|line| line.contains("fn ")).unwrap_or(at);
         // A function that is itself called `block_on` is found where it is called.
         let is_excused = |line: &&str| {
-            ["aside(", "blocking(", "flushing(", "fn block_on<"].iter().any(|it| line.contains(it))
+            ["aside(", "blocking(", "flushing(", "fn block_on<"].iter().any(|wrapper| line.contains(wrapper))
         };
         let advice =
             format!("`{call}` may block the runtime: call it in `Environment::blocking` or `storage::aside`");

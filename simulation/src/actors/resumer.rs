@@ -110,7 +110,7 @@ impl<'a> Program<'a> {
         self.session.goes_on(&mut self.resumer.active)
     }
 
-    /// Reads and stays away in turn.
+    /// Alternates between reading and being disconnected.
     async fn live(&mut self, absence_ms: u64) {
         while self.goes_on() && self.run().await == Stop::Resumable {
             let cast = &mut self.resumer.cast;

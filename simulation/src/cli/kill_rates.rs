@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn a_seed_that_fails_without_the_mutant_is_no_kill() {
-        let (mutant, scenario) = ("a".to_owned(), "short".to_owned());
+        let mutant = "a".to_owned();
+        let scenario = "short".to_owned();
         let mut rate = KillRate { mutant, scenario, seeds: 0, kills: BTreeMap::new(), fail_anyway: 0 };
         for (invariant, fails_anyway) in [(Some("gapless"), false), (Some("gapless"), true), (None, false)] {
             rate.count(invariant.map(str::to_owned), fails_anyway);

@@ -69,7 +69,8 @@ mod tests {
     fn session(events: Vec<SessionEvent>) -> History {
         let mut history = two_records();
         let events = events.into_iter().map(|event| (200, event)).collect();
-        let (arn, began) = ("a0".to_owned(), Began::Horizon);
+        let arn = "a0".to_owned();
+        let began = Began::Horizon;
         history.sessions.push(Session { reader: 0, arn, began, asked: 5, events, lasts: true });
         history
     }

@@ -43,7 +43,10 @@ fn frames_in(bytes: &[u8]) -> impl Iterator<Item = Frame> {
 fn frame_of(header: &[u8]) -> Option<Frame> {
     let long = |at: usize| u64::from_le_bytes(*header[at..].first_chunk().expect("it is in the header"));
     let short = |at: usize| long(at) & u64::from(u32::MAX);
-    let (length, life, batch_offset, count) = (short(0), short(40), short(44), short(48));
+    let length = short(0);
+    let life = short(40);
+    let batch_offset = short(44);
+    let count = short(48);
     let has_room_for_entries = count > 0 && length >= HEADER_BYTES as u64 + 4 * count;
     let is_placed = life > 0 && batch_offset > 0 && batch_offset.is_multiple_of(ALIGNMENT as u64);
     let first = long(24);
@@ -113,8 +116,10 @@ impl Erasing {
                     self.machines_held.get(number).into_iter().chain(self.groups_held.get(group)).max();
                 let due = (*at).max(held.copied().unwrap_or(0)) + self.within;
                 if self.looked > due {
-                    let (node, path) = (machine::name(*number), path.display());
-                    let (at, due) = (show::time(*at), show::time(due));
+                    let node = machine::name(*number);
+                    let path = path.display();
+                    let at = show::time(*at);
+                    let due = show::time(due);
                     let what = format!(
                         "entry {index} of group {group} is dead since {at}, but was in {path} of {node} after {due}"
                     );

@@ -184,7 +184,8 @@ mod tests {
     fn turning_a_stream_off_excuses_no_refusal_before_its_last_record_is_trimmed() {
         let mut history = trimmed();
         history.tables[0].streams[0].off = (30, 31);
-        let (arn, shard) = ("a0".to_owned(), "s0".to_owned());
+        let arn = "a0".to_owned();
+        let shard = "s0".to_owned();
         let place = Place::After(sequence(10));
         history.glances.push(Glance { arn, shard, place, asked: 60, answered: 61, found: Found::Gone });
         fails(check, NAME, &history, "no later record is trimmed");
