@@ -7,8 +7,7 @@ use tokio::time::Instant;
 use watertable_core::{
     access::ItemAccess,
     catalog::{
-        Catalog, Consumer, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition,
-        StartingPosition, Table,
+        Catalog, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, StartingPosition, Table,
     },
     model::{TableName, id::NodeId},
     stream::{Cursor, SequenceNumber, ShardId, StreamArn},
@@ -89,9 +88,10 @@ pub async fn open(caller: &Guarded, request: OpenConsumer) -> Result<Membership,
 
 /// A consumer of a table.
 pub async fn get(caller: &Guarded, table: &str, name: &str) -> Result<ConsumerDescription, Error> {
-    let (consumer, table) = caller.feeds().consumer(&tables::authorize(caller, table)?, name).await?;
+    let (_, table) = caller.feeds().consumer(&tables::authorize(caller, table)?, name).await?;
     let key = (table.id, name.to_owned());
-    describe(caller, &caller.node().catalog(), &key, &consumer).await.ok_or_else(Error::no_table)
+    let deleted = || Error::NotFound(format!("the consumer {name} was deleted"));
+    describe(caller, &key).await.ok_or_else(deleted)
 }
 
 /// The consumers of a table; of all tables if `table` is empty.
@@ -104,8 +104,8 @@ pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<ConsumerDescripti
     };
     caller.node().ensure_catalog_synced().await?;
     let catalog = caller.node().catalog();
-    let wanted = catalog.consumers.iter().filter(|((table, _), _)| only.is_none_or(|only| only == *table));
-    let described = wanted.map(|(key, consumer)| describe(caller, &catalog, key, consumer));
+    let wanted = catalog.consumers.keys().filter(|(table, _)| only.is_none_or(|only| only == *table));
+    let described = wanted.map(|key| describe(caller, key));
     let mut listed: Vec<ConsumerDescription> = join_all(described).await.into_iter().flatten().collect();
     listed.sort_by(|one, other| (&one.table_name, &one.name).cmp(&(&other.table_name, &other.name)));
     Ok(listed)
@@ -149,19 +149,33 @@ pub async fn delete(caller: &Guarded, table: &str, name: &str) -> Result<(), Err
     caller.feeds().delete_consumer(&tables::authorize(caller, table)?, name).await
 }
 
-async fn describe(
+/// Describes a consumer; `None` if it no longer exists.
+async fn describe(caller: &Guarded, key: &ConsumerKey) -> Option<ConsumerDescription> {
+    let described = describe_from_local_catalog(caller, key, false).await?;
+    if !described.has_gap {
+        return Some(described);
+    }
+    // Only the catalog stores that a shard is finished. An old copy of the catalog can therefore show a gap in a shard that
+    // the consumer has read to its end.
+    let is_catalog_outdated = caller.node().catch_up().await.is_err();
+    describe_from_local_catalog(caller, key, is_catalog_outdated).await
+}
+
+/// If `is_catalog_outdated`, a shard that seems to have a gap is shown with an unknown lag instead.
+async fn describe_from_local_catalog(
     caller: &Guarded,
-    catalog: &Catalog,
     key: &ConsumerKey,
-    consumer: &Consumer,
+    is_catalog_outdated: bool,
 ) -> Option<ConsumerDescription> {
+    let catalog = &caller.node().catalog();
     let (id, name) = key;
     let table = catalog.tables.get(id)?;
-    let (consumer, outdated) = &caller.feeds().with_positions(key, consumer.clone()).await;
+    let consumer = catalog.consumers.get(key)?.clone();
+    let (consumer, outdated) = &caller.feeds().with_positions(key, consumer).await;
     let shards = consumer.all_shards(table);
     let shards = join_all(shards.iter().map(async |(shard, assigned)| {
         let mut described = describe_shard(caller, catalog, table, *shard, assigned).await;
-        described.lag = described.lag.unless_outdated(outdated.contains(shard));
+        described.lag = described.lag.unless_outdated(is_catalog_outdated || outdated.contains(shard));
         described
     }));
     let shards = shards.await;

@@ -139,7 +139,26 @@ pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<StreamArn> 
     Some(StreamArn { table: table.name.clone(), stream_ms: trigger.streams.first_ms() })
 }
 
+/// Describes a trigger that comes from a current copy of the catalog.
 async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
+    describe_as_known(caller, trigger, false).await
+}
+
+/// Describes a trigger that comes from this node's copy of the catalog, which may be old.
+async fn describe_listed(caller: &Guarded, trigger: &Trigger) -> TriggerDescription {
+    let described = describe(caller, trigger.clone()).await;
+    if !described.shards.iter().any(|shard| shard.lag.has_gap) {
+        return described;
+    }
+    // An old copy of the catalog can show a gap in a shard that the trigger has finished since.
+    match caller.feeds().trigger(trigger.id).await {
+        Ok(current) => describe(caller, current).await,
+        Err(_) => describe_as_known(caller, trigger.clone(), true).await,
+    }
+}
+
+/// If `is_outdated`, a shard that seems to have a gap is shown with an unknown lag instead.
+async fn describe_as_known(caller: &Guarded, trigger: Trigger, is_outdated: bool) -> TriggerDescription {
     let (trigger, outdated) = caller.feeds().load_progress(trigger).await;
     let catalog = caller.node().catalog();
     let arn = source(&catalog, &trigger);
@@ -149,7 +168,7 @@ async fn describe(caller: &Guarded, trigger: Trigger) -> TriggerDescription {
         table.into_iter().flat_map(|table| trigger.streams.shards(table).map(move |shard| (table, shard)));
     let shards = join_all(shards.map(async |(table, shard)| {
         let mut described = describe_shard(caller, &catalog, table, &trigger, shard).await;
-        described.lag = described.lag.unless_outdated(outdated.contains(&shard));
+        described.lag = described.lag.unless_outdated(is_outdated || outdated.contains(&shard));
         described
     }));
     let shards = shards.await;
@@ -257,7 +276,7 @@ pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<TriggerDescriptio
         .filter(|trigger| authorize_source(caller, trigger).is_ok())
         .collect();
     triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
-    Ok(join_all(triggers.into_iter().map(|trigger| describe(caller, trigger.clone()))).await)
+    Ok(join_all(triggers.into_iter().map(|trigger| describe_listed(caller, trigger))).await)
 }
 
 pub async fn delete(caller: &Guarded, text: &str) -> Result<(), Error> {
