@@ -15,6 +15,9 @@ use crate::{
     stream::Rollover,
 };
 
+/// The catalog forgets a stream soon after its last trim, so the ends of a few shards are enough.
+const SHARD_ENDS_MAX: usize = 8;
+
 /// The state of a partition besides its items. Each batch stores it atomically with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -32,6 +35,10 @@ pub struct State {
     /// Where the trimmed changes end, if that is known: a reader that has got there has missed nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trimmed_end: Option<Offset>,
+    /// Where the records ended in the last shards that were trimmed completely, each with its stream, oldest first. Later trims
+    /// move `trimmed_end` on, while the catalog still lists these streams. Older versions skip this, and report a gap instead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shard_ends: Vec<(u64, Offset)>,
     /// The part of the log above the trim horizon that is only in the archive. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offloaded: Option<Arc<Offload>>,
@@ -161,6 +168,30 @@ impl State {
         self.trimmed.max(self.offloaded.as_ref().map(|offloaded| offloaded.index))
     }
 
+    /// Whether a reader at this offset has got all records of a stream's shard that is trimmed completely.
+    pub fn has_finished(&self, stream_ms: u64, offset: Offset) -> bool {
+        let own_end =
+            self.shard_ends.iter().find(|(ended_ms, _)| *ended_ms == stream_ms).map(|(_, end)| *end);
+        own_end.or(self.trimmed_end).is_some_and(|end| end <= offset)
+    }
+
+    /// The indexes at which to stop on the way to a trim up to `to`, with `to` as the last. A trim names only where its last
+    /// records end, so each closed shard needs one of its own before the records of a later shard go.
+    pub fn trim_steps(&self, to: u64) -> Vec<u64> {
+        let followed = self.shards.windows(2).filter(|pair| pair[1].opened < to);
+        followed.filter_map(|pair| pair[0].closed).chain([to]).collect()
+    }
+
+    fn remember_shard_ends(&mut self, to: u64, changes_end: Offset) {
+        for shard in &self.shards {
+            if let Some(closed) = shard.closed.filter(|closed| *closed <= to) {
+                self.shard_ends
+                    .push((shard.stream_ms, changes_end.min(Offset { index: closed, ordinal: 0 })));
+            }
+        }
+        self.shard_ends.drain(..self.shard_ends.len().saturating_sub(SHARD_ENDS_MAX));
+    }
+
     /// Moves the trim horizon to `to`, unless it is further. `changes_end`, `before_ms`: see [`Control::Trim`].
     pub fn trim(
         &mut self,
@@ -171,6 +202,9 @@ impl State {
     ) {
         if self.trimmed < Some(to) {
             (self.trimmed, self.trimmed_end) = (Some(to), changes_end);
+            if let Some(changes_end) = changes_end {
+                self.remember_shard_ends(to, changes_end);
+            }
             let last_change = changes_end.map_or(to, |end| end.index);
             for shard in self.shards.iter_mut().filter(|shard| shard.opened < last_change) {
                 shard.since_ms = before_ms.map(|ms| ms.max(shard.since_ms.unwrap_or(0)));
@@ -381,6 +415,28 @@ pub fn record_calls(index: u64, entry: Entry, calls: &mut RecentCalls) -> Result
 mod tests {
     use super::*;
     use crate::partition::{Change, entry::Encoder};
+
+    #[test]
+    fn the_end_of_a_trimmed_shard_outlasts_the_trims_of_a_later_stream() {
+        let shard = |stream_ms, opened, closed| ShardState {
+            stream_ms,
+            view_type: StreamViewType::KeysOnly,
+            opened,
+            closed,
+            closed_ms: closed,
+            rollovers: Vec::new(),
+            since_ms: None,
+        };
+        let after = |index| Offset { index, ordinal: 1 };
+        let mut state =
+            State { shards: vec![shard(100, 1, Some(10)), shard(200, 12, None)], ..State::default() };
+        assert_eq!(state.trim_steps(11), [11]);
+        assert_eq!(state.trim_steps(20), [10, 20]);
+        state.trim(10, Some(after(8)), None, &mut Checkpoints::default());
+        state.trim(20, Some(after(19)), None, &mut Checkpoints::default());
+        assert!(state.has_finished(100, after(8)));
+        assert!(!state.has_finished(100, after(7)));
+    }
 
     #[test]
     fn a_small_item_does_not_keep_its_large_old_image_in_memory() -> Result<(), Corrupt> {

@@ -177,7 +177,7 @@ impl Node {
                 // The shard was closed and is trimmed completely: nothing follows the trim horizon.
                 None => Ok(ChangePage { changes: Vec::new(), next: None }),
                 Some(Cursor { index, ordinal })
-                    if state.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal }) =>
+                    if state.has_finished(request.stream_ms, Offset { index, ordinal }) =>
                 {
                     Ok(ChangePage { changes: Vec::new(), next: None })
                 }

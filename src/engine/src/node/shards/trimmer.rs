@@ -416,20 +416,30 @@ async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64
     } else {
         Err(index)
     };
-    let control = match offloaded {
-        Ok(control) => control,
+    let propose = async |control: Control, index: u64| {
+        let proposed = replica.propose_control(control).await;
+        match &proposed {
+            Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
+            Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
+        }
+        proposed.is_ok()
+    };
+    let steps = match offloaded {
+        Ok(control) => {
+            propose(control, index).await;
+            return;
+        }
         Err(index) if !is_birth(&replica.state.borrow(), index) && waits_for_parent(node, replica) => {
             return offload::make_way(node, replica);
         }
-        Err(index) => Control::Trim {
-            index,
-            changes_end: node.changes_end(replica, index).await,
-            before_ms: stamped_before(index).await,
-        },
+        Err(index) => replica.state.borrow().trim_steps(index),
     };
-    match replica.propose_control(control).await {
-        Ok(_) => tracing::debug!(group = group.0, index, "trimmed"),
-        Err(error) => tracing::debug!(group = group.0, %error, "could not move the trim horizon"),
+    for index in steps {
+        let changes_end = node.changes_end(replica, index).await;
+        let trim = Control::Trim { index, changes_end, before_ms: stamped_before(index).await };
+        if !propose(trim, index).await {
+            return;
+        }
     }
 }
 
