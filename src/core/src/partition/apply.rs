@@ -1,6 +1,6 @@
 //! Applies log entries: total, deterministic, without reads.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -180,6 +180,13 @@ impl State {
     pub fn trim_steps(&self, to: u64) -> Vec<u64> {
         let followed = self.shards.windows(2).filter(|pair| pair[1].opened < to);
         followed.filter_map(|pair| pair[0].closed).chain([to]).collect()
+    }
+
+    /// The parts of the log that a trim up to `to` removes from the shards, oldest first. Only changes in these parts are
+    /// records: a change that was made while the stream was off is not.
+    pub fn trimmed_ranges(&self, to: u64) -> impl DoubleEndedIterator<Item = RangeInclusive<u64>> {
+        let first = self.trimmed.map_or(0, |trimmed| trimmed + 1);
+        self.shards.iter().map(move |shard| first.max(shard.opened)..=to.min(shard.closed.unwrap_or(to)))
     }
 
     fn remember_shard_ends(&mut self, to: u64, changes_end: Offset) {
@@ -432,6 +439,7 @@ mod tests {
             State { shards: vec![shard(100, 1, Some(10)), shard(200, 12, None)], ..State::default() };
         assert_eq!(state.trim_steps(11), [11]);
         assert_eq!(state.trim_steps(20), [10, 20]);
+        assert_eq!(state.trimmed_ranges(20).collect::<Vec<_>>(), [1..=10, 12..=20]);
         state.trim(10, Some(after(8)), None, &mut Checkpoints::default());
         state.trim(20, Some(after(19)), None, &mut Checkpoints::default());
         assert!(state.has_finished(100, after(8)));

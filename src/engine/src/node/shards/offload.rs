@@ -182,6 +182,20 @@ impl<'a> Offloaded<'a> {
         }
         Ok(None)
     }
+
+    /// Where the records end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown.
+    async fn trimmed_end(
+        &self,
+        state: &PartitionState,
+        index: u64,
+    ) -> Result<Option<Offset>, objects::Error> {
+        for range in state.trimmed_ranges(index).rev() {
+            if let Some(end) = self.changes_end(*range.start(), *range.end()).await? {
+                return Ok(Some(end));
+            }
+        }
+        Ok(state.trimmed_end)
+    }
 }
 
 /// The stamp of a log's oldest record in the archive; `None`: it has none there, or the archive did not say in time.
@@ -270,12 +284,14 @@ impl PartitionRequest for TrimOffloaded {
         let state = replica.state.borrow().clone();
         let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
         let Some(part) = Offloaded::at(node, replica.group.id(), &state, first) else { return Ok(()) };
-        let index = part.offload.index;
-        let end =
-            timeout(CHANGES_END_TIMEOUT, part.changes_end(first, index)).await.ok().and_then(Result::ok);
-        let changes_end = end.and_then(|end| end.or(state.trimmed_end));
         let before_ms = Some(part.offload.before_ms);
-        replica.propose_control(Control::Trim { index, changes_end, before_ms }).await.map(drop)
+        for index in state.trim_steps(part.offload.index) {
+            let state = replica.state.borrow().clone();
+            let found = timeout(CHANGES_END_TIMEOUT, part.trimmed_end(&state, index)).await;
+            let changes_end = found.ok().and_then(Result::ok).flatten();
+            replica.propose_control(Control::Trim { index, changes_end, before_ms }).await?;
+        }
+        Ok(())
     }
 }
 
@@ -343,14 +359,18 @@ async fn trim(
     if !check.is_current(node).await || full_retention_ms(node, replica) > retention_ms {
         return Ok(());
     }
-    let changes_end = match part.changes_end(first, index).await {
-        Ok(end) => end.or(state.trimmed_end),
-        // Without the end, a reader that has all these records would be told of a gap.
-        Err(error @ objects::Error::Unavailable(_)) => return Err(unreadable(error)),
-        Err(_) => None,
-    };
     // What the archive has given up may be younger than the cutoff.
     let is_given_up = node.catalog().archive.kept_after(part.offload.history, group) >= Some(index);
     let before_ms = Some(if is_given_up { part.offload.before_ms } else { cutoff_ms });
-    replica.propose_control(Control::Trim { index, changes_end, before_ms }).await.map(drop)
+    for index in state.trim_steps(index) {
+        let state = replica.state.borrow().clone();
+        let changes_end = match part.trimmed_end(&state, index).await {
+            Ok(end) => end,
+            // Without the end, a reader that has all these records would be told of a gap.
+            Err(error @ objects::Error::Unavailable(_)) => return Err(unreadable(error)),
+            Err(_) => None,
+        };
+        replica.propose_control(Control::Trim { index, changes_end, before_ms }).await?;
+    }
+    Ok(())
 }

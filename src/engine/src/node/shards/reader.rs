@@ -9,7 +9,7 @@ use watertable_core::{
         id::{GroupId, Position},
     },
     partition::{
-        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits, ShardState,
+        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits,
         entry::{self, Body, Entry},
     },
     stream::{Cursor, Start, last_before},
@@ -250,10 +250,7 @@ impl Node {
         let state = Some(replica.state.borrow().clone()).filter(|state| state.newest_stream_ms > 0)?;
         let (log, group) = (self.shared.log.clone(), replica.group.id());
         let search = move || {
-            let first = state.trimmed.map_or(0, |trimmed| trimmed + 1);
-            let trimmed_of =
-                |shard: &ShardState| first.max(shard.opened)..=index.min(shard.closed.unwrap_or(index));
-            for index in state.shards.iter().flat_map(trimmed_of).rev() {
+            for index in state.trimmed_ranges(index).flatten().rev() {
                 let (_, payload) = log.read(group, index, index + 1, 1).ok()?.pop()?;
                 if let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(payload)
                     && let ordinal @ 1.. = u32::try_from(changes.count()).ok()?
