@@ -19,7 +19,7 @@ use axum::{
 use serde_json::{Value, json};
 use turmoil::net::{TcpListener, TcpStream};
 use watertable_client::{
-    Client, NewTrigger, SequenceNumber, StartingPosition, TriggerChange, TriggerSettings,
+    Client, NewTrigger, SequenceNumber, StartingPosition, Trigger, TriggerChange, TriggerSettings,
 };
 
 use super::{
@@ -91,7 +91,9 @@ pub async fn serve(mut cast: Cast, plan: FunctionPlan) {
         // Only its owner learns of a loss.
         let may_lose = cast.shared.plan().tables[table].retention_ms > 0;
         if let Some(id) = id.filter(|_| plan.absence_ms > 0 || may_lose) {
-            Owner { client: &client, id, receiver, lost_ms: None }.operate(&mut cast, plan.absence_ms).await;
+            Owner { client: &client, id, receiver, lost_ms: None, lists_next: false }
+                .operate(&mut cast, plan.absence_ms)
+                .await;
         }
         std::future::pending::<()>().await;
     };
@@ -154,6 +156,8 @@ struct Owner<'a> {
     receiver: usize,
     /// The time of the newest loss that was reported.
     lost_ms: Option<u64>,
+    /// Whether the next description is taken from the list of all triggers.
+    lists_next: bool,
 }
 
 impl Owner<'_> {
@@ -183,10 +187,21 @@ impl Owner<'_> {
         tracing::debug!(trigger = self.id, is_enabled, ?error, "a trigger is switched");
     }
 
+    /// Asks for the trigger itself and for the list in turn. A node answers for the list from its own copy of the catalog.
+    async fn describe(&mut self) -> Option<Trigger> {
+        let lists = self.lists_next;
+        self.lists_next = !lists;
+        if !lists {
+            return self.client.trigger(&self.id).await.ok();
+        }
+        let triggers = self.client.list_triggers(None).await.ok()?;
+        triggers.into_iter().find(|trigger| trigger.trigger_id == self.id)
+    }
+
     /// Notes what the cluster says about the trigger. Returns whether it is enabled.
     async fn watch(&mut self, cast: &Cast) -> Option<bool> {
         let asked = now();
-        let trigger = self.client.trigger(&self.id).await.ok()?;
+        let trigger = self.describe().await?;
         let lags: Option<Vec<u64>> = trigger.shards.iter().map(|shard| shard.lag_millis).collect();
         let report = LagReport {
             asked,
