@@ -163,6 +163,12 @@ impl State {
         self.trimmed < Some(index) || self.trimmed_end.is_some_and(|end| end <= Offset { index, ordinal })
     }
 
+    /// An offset at or after the end of all trimmed records. If their end is unknown, it is the end of the trimmed log.
+    pub fn trimmed_records_end(&self) -> Offset {
+        let first = self.trimmed.map_or(0, |trimmed| trimmed + 1);
+        self.trimmed_end.unwrap_or(Offset { index: first, ordinal: 0 })
+    }
+
     /// The last entry that the replicas need not keep.
     pub fn cut_index(&self) -> Option<u64> {
         self.trimmed.max(self.offloaded.as_ref().map(|offloaded| offloaded.index))
@@ -444,6 +450,16 @@ mod tests {
         state.trim(20, Some(after(19)), None, &mut Checkpoints::default());
         assert!(state.has_finished(100, after(8)));
         assert!(!state.has_finished(100, after(7)));
+    }
+
+    #[test]
+    fn a_trim_from_before_the_first_stream_is_no_gap_in_that_stream() {
+        let mut state = State::default();
+        state.trim(5, None, None, &mut Checkpoints::default());
+        // The stream begins at entry 8, and has had no record when the next trim comes.
+        state.trim(12, Some(state.trimmed_records_end()), None, &mut Checkpoints::default());
+        assert!(state.has_all_from(9, 0));
+        assert!(!state.has_all_from(5, 1));
     }
 
     #[test]

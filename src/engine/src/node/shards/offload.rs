@@ -183,18 +183,14 @@ impl<'a> Offloaded<'a> {
         Ok(None)
     }
 
-    /// Where the records end that a trim up to `index` removes, with those trimmed before. `None`: that is unknown.
-    async fn trimmed_end(
-        &self,
-        state: &PartitionState,
-        index: u64,
-    ) -> Result<Option<Offset>, objects::Error> {
+    /// Where the records end that a trim up to `index` removes, with those trimmed before.
+    async fn trimmed_end(&self, state: &PartitionState, index: u64) -> Result<Offset, objects::Error> {
         for range in state.trimmed_ranges(index).rev() {
             if let Some(end) = self.changes_end(*range.start(), *range.end()).await? {
-                return Ok(Some(end));
+                return Ok(end);
             }
         }
-        Ok(state.trimmed_end)
+        Ok(state.trimmed_records_end())
     }
 }
 
@@ -288,7 +284,7 @@ impl PartitionRequest for TrimOffloaded {
         for index in state.trim_steps(part.offload.index) {
             let state = replica.state.borrow().clone();
             let found = timeout(CHANGES_END_TIMEOUT, part.trimmed_end(&state, index)).await;
-            let changes_end = found.ok().and_then(Result::ok).flatten();
+            let changes_end = found.ok().and_then(Result::ok);
             replica.propose_control(Control::Trim { index, changes_end, before_ms }).await?;
         }
         Ok(())
@@ -365,7 +361,7 @@ async fn trim(
     for index in state.trim_steps(index) {
         let state = replica.state.borrow().clone();
         let changes_end = match part.trimmed_end(&state, index).await {
-            Ok(end) => end,
+            Ok(end) => Some(end),
             // Without the end, a reader that has all these records would be told of a gap.
             Err(error @ objects::Error::Unavailable(_)) => return Err(unreadable(error)),
             Err(_) => None,

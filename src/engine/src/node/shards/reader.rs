@@ -258,7 +258,7 @@ impl Node {
                     return Some(Offset { index, ordinal });
                 }
             }
-            if state.trimmed.is_some() { state.trimmed_end } else { Some(Offset::default()) }
+            Some(state.trimmed_records_end())
         };
         self.shared.environment.blocking(search).await.ok()?
     }
