@@ -68,3 +68,27 @@ async fn streams_are_given_up_before_their_retention() {
     let left = client.describe_stream(&left[0].arn).await.expect("a stream");
     assert_eq!(left.status, StreamStatus::Enabled);
 }
+
+#[tokio::test]
+async fn only_a_stopped_consumer_that_lacks_records_has_a_gap_after_a_discard() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let endpoint = format!("http://{}", cluster.nodes[0].address);
+    let must = |command: &str| {
+        let arguments: Vec<&str> = command.split(' ').chain(["--endpoint", &endpoint]).collect();
+        let (status, said) = run_in(cluster.root(), &arguments);
+        assert!(status.success(), "{command}: {said}");
+    };
+    let table = written(&cluster, &client, "orders").await.name;
+    must("consumer read orders behind --until-idle");
+    client.put_item(&table, &sample::airport(20), WriteOptions::default()).await.expect("an item is put");
+    must("consumer read orders done --until-idle");
+    must("stream disable orders");
+    must("stream discard orders --yes");
+    until("the stream being gone", async || {
+        client.list_streams(Some(&table)).await.ok()?.is_empty().then_some(())
+    })
+    .await;
+    let has_gap = async |name| client.consumer(&table, name).await.expect("a consumer").gap;
+    assert_eq!((has_gap("behind").await, has_gap("done").await), (true, false));
+}

@@ -109,6 +109,7 @@ pub async fn discard(caller: &Guarded, stream_arn: &str) -> Result<(), Error> {
     if tables::is_on(status) {
         return Err(invalid(format!("Stream {arn} is on: turn it off before its records are discarded")));
     }
+    caller.feeds().finish_before_discard(&arn.table).await;
     caller
         .node()
         .command(Command::DiscardStream { name: arn.table, stream_ms: arn.stream_ms })

@@ -497,7 +497,7 @@ impl Delivery {
             }
             feeds.node.metrics().record_discarded(batch.records.len());
             let (count, name) = (batch.records.len(), condition.name());
-            tracing::info!(trigger = %caller.id, records = count, condition = name, "gave up delivering records");
+            tracing::warn!(trigger = %caller.id, records = count, condition = name, "gave up delivering records");
             (lane, Completion::Discarded(condition))
         };
         self.calls.push(discard.boxed());
