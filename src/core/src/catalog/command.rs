@@ -229,6 +229,9 @@ pub struct Lineage {
     /// If it is sealed and all its shards are trimmed: where its changes ended, if that is known. Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes_end: Option<Cursor>,
+    /// With `changes_end`: where the records of single streams ended, as far as that is known. Since format 17.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shard_ends: BTreeMap<u64, Cursor>,
 }
 
 /// The outcome of a command.

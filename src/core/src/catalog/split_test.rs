@@ -2,7 +2,7 @@ use super::*;
 use crate::{
     catalog::{Command, LeaderReport, Lineage, MoveCommand, StreamStatus, Streams},
     model::StreamViewType,
-    stream::ShardId,
+    stream::{Cursor, ShardId},
 };
 
 const PARENT: GroupId = GroupId(1);
@@ -67,6 +67,27 @@ fn children_replace_their_parent_once_and_continue_its_shard() {
     let (parent, child) = (stream.spans(PARENT)[0], stream.spans(GroupId(3))[0]);
     assert_eq!((parent.closed, child.opened, child.parent), (Some(20), 21, Some(parent.id)));
     assert!(parent.id < child.id);
+}
+
+#[test]
+fn a_trimmed_parent_keeps_the_end_of_a_stream_that_a_later_one_has_followed() {
+    let (mut catalog, stream_ms) = split();
+    let after = |index| Cursor { index, ordinal: 1 };
+    let lineage = Lineage {
+        changes_end: Some(after(30)),
+        shard_ends: [(stream_ms, after(8))].into(),
+        ..Lineage::default()
+    };
+    catalog.execute(Command::Report(vec![LeaderReport {
+        group: PARENT,
+        node: NodeId(1),
+        term: 9,
+        shards: Vec::new(),
+        newest_stream_ms: stream_ms + 1,
+        trimmed: Some(40),
+        lineage,
+    }]));
+    assert_eq!(table(&catalog).streams[0].shards[&PARENT].changes_end, Some(after(8)));
 }
 
 #[test]

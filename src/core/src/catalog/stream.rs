@@ -312,6 +312,11 @@ impl Catalog {
                     if self.format >= format::GAPS {
                         shard.changes_end = report.lineage.changes_end.or(shard.changes_end);
                     }
+                    // The partition's last changes may be those of a later stream.
+                    let own_end = report.lineage.shard_ends.get(&stream.stream_ms);
+                    if let Some(own_end) = own_end.filter(|_| self.format >= format::SHARD_ENDS) {
+                        shard.changes_end = Some(*own_end);
+                    }
                 }
             }
             // A recovered catalog may have lost the stream's end. Writes have no records, so it must not seem to be on.

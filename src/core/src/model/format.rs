@@ -19,7 +19,11 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = COMPRESSION;
+pub const NEWEST: u8 = SEQUENTIAL_ACKNOWLEDGEMENTS;
+/// The first format in which a transaction's acknowledgement can name the position before its batch.
+pub const SEQUENTIAL_ACKNOWLEDGEMENTS: u8 = 17;
+/// The first format in which the catalog learns where each stream's records ended in a partition that was split.
+pub const SHARD_ENDS: u8 = 17;
 /// The first format with compressed log entries.
 pub const COMPRESSION: u8 = 16;
 /// The first format in which the archive keeps bases less than a day apart, if its period is short.

@@ -96,7 +96,9 @@ fn decide(
     let NewItem { new, touched } = match &write.action {
         WriteAction::Put { item } => NewItem { new: Some(item.clone()), touched: None },
         WriteAction::Delete | WriteAction::Expire => NewItem::default(),
-        WriteAction::Check | WriteAction::Acknowledge(..) => NewItem { new: old.cloned(), touched: None },
+        WriteAction::Check | WriteAction::Acknowledge(..) | WriteAction::AcknowledgeNext { .. } => {
+            NewItem { new: old.cloned(), touched: None }
+        }
         WriteAction::Update { key, update, legacy } => {
             match apply_update(old, key, update, write, indexes)? {
                 Ok(item) => item,

@@ -76,8 +76,11 @@ impl Checkpoints {
     }
 
     /// Whether a transaction may move a reader there: its owner has claimed it, and has not moved it further.
-    pub(super) fn may_move(&self, reader: ReaderId, to: &Checkpoint) -> bool {
-        self.0.get(&reader).is_some_and(|stored| stored.epoch == to.epoch && stored.number < to.number)
+    /// With `after`, the stored checkpoint must also have exactly that number.
+    pub(super) fn may_move(&self, reader: ReaderId, after: Option<u64>, to: &Checkpoint) -> bool {
+        let Some(stored) = self.0.get(&reader) else { return false };
+        let is_next = after.is_none_or(|after| stored.number == after);
+        stored.epoch == to.epoch && stored.number < to.number && is_next
     }
 
     /// Stores the checkpoint of a reader, unless the stored one is of a later version. Absent: forgets the reader.

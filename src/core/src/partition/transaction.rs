@@ -457,9 +457,18 @@ fn evaluate_write<V: View + ?Sized>(
     context: StepContext<'_>,
 ) -> Result<Result<AcceptedWrite, CancelReason>, Error<V::Error>> {
     let (key, output) = (write.key.clone(), ItemWriteOutput::default());
-    if let WriteAction::Acknowledge(reader, checkpoint) = &write.action {
-        let acknowledged = Some((*reader, checkpoint.clone()));
-        let may_move = context.readers.may_move(*reader, checkpoint);
+    let movement = match &write.action {
+        WriteAction::Acknowledge(reader, to) => Some((*reader, None, to)),
+        WriteAction::AcknowledgeNext { reader, after, to } => Some((*reader, Some(*after), to)),
+        WriteAction::Put { .. }
+        | WriteAction::Update { .. }
+        | WriteAction::Delete
+        | WriteAction::Check
+        | WriteAction::Expire => None,
+    };
+    if let Some((reader, after, checkpoint)) = movement {
+        let acknowledged = Some((reader, checkpoint.clone()));
+        let may_move = context.readers.may_move(reader, after, checkpoint);
         let accepted = AcceptedWrite { key, output, change: None, acknowledged };
         return Ok(if may_move { Ok(accepted) } else { Err(CancelReason::NotOwned) });
     }

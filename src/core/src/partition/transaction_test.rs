@@ -334,6 +334,23 @@ fn records_are_acknowledged_with_the_writes_or_not_at_all() {
 }
 
 #[test]
+fn an_acknowledgement_that_names_its_predecessor_needs_exactly_that_one() {
+    let mut store = Store::default();
+    store.take(claim(None, 1));
+    let mut is_accepted = |id, after, number| {
+        let action = WriteAction::AcknowledgeNext { reader: READER, after, to: kept(1, number) };
+        let write = Write { action, ..acknowledge(1, number) };
+        // With the same token, each would be a repetition of the first that has committed.
+        let attempt = TransactionAttempt { token: TransactionId(id), ..attempt(id) };
+        matches!(store.take(commit(attempt, vec![write])), StepResult::Done { .. })
+    };
+    assert!(!is_accepted(1, 3, 5), "batch 3 has not committed");
+    assert!(is_accepted(2, 0, 3));
+    assert!(!is_accepted(3, 0, 4), "batch 4 repeats the records of batch 3");
+    assert!(is_accepted(4, 3, 5));
+}
+
+#[test]
 fn only_the_owner_of_a_shard_acknowledges() {
     let conflict = StepResult::Rejected(vec![Some(CancelReason::Conflict)]);
     let mut store = Store::default();

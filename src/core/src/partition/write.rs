@@ -103,6 +103,15 @@ pub enum WriteAction {
     Expire,
     /// Move a reader of the partition's shards, which the key stands for ([`ReaderId::key`]). In transactions, since format 6.
     Acknowledge(ReaderId, Checkpoint),
+    /// Like `Acknowledge`, but only if the reader is exactly where the acknowledged batch begins. Since format 17.
+    AcknowledgeNext {
+        /// The reader.
+        reader: ReaderId,
+        /// The [`Checkpoint::number`] that must be stored: that of the batch before.
+        after: u64,
+        /// Where the reader is to be.
+        to: Checkpoint,
+    },
 }
 
 /// Which image of the item the response to a write shows. DynamoDB's `ReturnValues`.

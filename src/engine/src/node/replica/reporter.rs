@@ -35,12 +35,14 @@ pub(crate) fn leader_report(
     let changes_end = published
         .trimmed_end
         .filter(|_| seal.is_some() && published.shards.is_empty() && published.newest_stream_ms > 0);
-    let changes_end = changes_end.map(|Offset { index, ordinal }| Cursor { index, ordinal });
+    let cursor_of = |Offset { index, ordinal }| Cursor { index, ordinal };
+    let shard_ends = published.shard_ends.iter().filter(|_| changes_end.is_some());
     LeaderReport {
         lineage: Lineage {
             rollovers: rolled.map(|stream| (stream.stream_ms, stream.rollovers.clone())).collect_tree(),
             seal,
-            changes_end,
+            changes_end: changes_end.map(cursor_of),
+            shard_ends: shard_ends.map(|(stream_ms, end)| (*stream_ms, cursor_of(*end))).collect_tree(),
         },
         group,
         node,
