@@ -404,7 +404,7 @@ async fn a_position_says_where_to_go_on_in_all_shards() {
     let other = create_table(&client, &cluster, "others", 1).await;
     for (table, position, why) in [
         (&other, position.unwrap_or_default(), "another table"),
-        (&table, "1|AAAA".to_owned(), "none of this cluster's"),
+        (&table, "1|AAAA".to_owned(), "not a consumer's position"),
     ] {
         let wrong =
             OpenConsumer { position: Some(position), ..open(table, "wrong", ConsumerStart::Position) };

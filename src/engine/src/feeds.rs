@@ -33,6 +33,7 @@ pub(crate) use crate::node::log_reader::StreamShard;
 pub use crate::node::log_reader::{LogReader, Source};
 pub(crate) use consumers::Membership;
 pub use consumers::OpenConsumer;
+pub use consumers::demand::Delivery;
 pub use consumers::member::{ConsumedBatch, MemberEvent, MemberRequest};
 pub use consumers::resolved::ResolvedTime;
 pub use lag::Lag;

@@ -12,7 +12,7 @@ use watertable_core::{
     stream::{ShardId, StreamArn},
 };
 use watertable_engine::{
-    feeds::{ConsumedBatch, MemberEvent, MemberRequest, OpenConsumer, ResolvedTime},
+    feeds::{ConsumedBatch, Delivery, MemberEvent, MemberRequest, OpenConsumer, ResolvedTime},
     guard::Guarded,
     node::Error,
     operations::{
@@ -59,17 +59,41 @@ fn start_out(start: ConsumerStart) -> v1::ConsumerStart {
     }
 }
 
+fn delivery_in(delivery: i32) -> Result<Delivery, Error> {
+    match v1::ConsumerDelivery::try_from(delivery) {
+        Ok(v1::ConsumerDelivery::Unspecified) => Ok(Delivery::Push),
+        Ok(v1::ConsumerDelivery::Pull) => Ok(Delivery::Pull),
+        Ok(v1::ConsumerDelivery::Sequential) => Ok(Delivery::Sequential),
+        Err(_) => Err(Error::Invalid(format!("this node does not know the delivery {delivery}"))),
+    }
+}
+
+fn delivery_out(delivery: Delivery) -> v1::ConsumerDelivery {
+    match delivery {
+        Delivery::Push => v1::ConsumerDelivery::Unspecified,
+        Delivery::Pull => v1::ConsumerDelivery::Pull,
+        Delivery::Sequential => v1::ConsumerDelivery::Sequential,
+    }
+}
+
+fn shard_in(shard_id: &str) -> Result<ShardId, Error> {
+    ShardId::parse(shard_id).ok_or_else(|| Error::Invalid(format!("invalid shard_id: {shard_id}")))
+}
+
 fn request_in(request: v1::ConsumeRequest) -> Result<MemberRequest, Error> {
     match request.request {
         Some(consume_request::Request::Credit(more)) => Ok(MemberRequest::Credit(more)),
         Some(consume_request::Request::Acknowledge(v1::Acknowledge { shard_id, batch, committed })) => {
-            let invalid = || Error::Invalid(format!("invalid shard_id: {shard_id}"));
-            let shard = ShardId::parse(&shard_id).ok_or_else(invalid)?;
+            let shard = shard_in(&shard_id)?;
             Ok(if committed {
                 MemberRequest::Committed(shard, batch)
             } else {
                 MemberRequest::Acknowledge(shard, batch)
             })
+        }
+        Some(consume_request::Request::Pull(batches)) => Ok(MemberRequest::Pull(batches)),
+        Some(consume_request::Request::Retry(v1::RetryBatch { shard_id, batch })) => {
+            Ok(MemberRequest::Retry(shard_in(&shard_id)?, batch))
         }
         Some(consume_request::Request::Advance(token)) => Ok(MemberRequest::Advance(token)),
         Some(consume_request::Request::Open(_)) => {
@@ -85,18 +109,24 @@ fn response_out(delivered: MemberEvent) -> v1::ConsumeResponse {
         shard_id: shard.to_string(),
     };
     let response = match delivered {
-        MemberEvent::Opened { member, created, start } => {
+        MemberEvent::Opened { member, created, start, delivery } => {
             let (position, timeline) = start.map(|start| (start.position, start.timeline)).unzip();
             consume_response::Response::Opened(v1::ConsumerOpened {
                 member_id: member,
                 created,
                 position,
                 timeline,
+                delivery: delivery_out(delivery).into(),
             })
         }
         MemberEvent::Assigned(stream, id) => consume_response::Response::Assigned(shard(&stream, id)),
         MemberEvent::Revoked(stream, id) => consume_response::Response::Revoked(shard(&stream, id)),
         MemberEvent::Batch(batch) => consume_response::Response::Batch(batch_out(*batch)),
+        MemberEvent::Idle { has_gap } => consume_response::Response::Batch(v1::ConsumedBatch {
+            idle: true,
+            gap: has_gap,
+            ..Default::default()
+        }),
         MemberEvent::Resolved(ResolvedTime { time_ms, token }, position) => {
             let resolved = Some(v1::ResolvedTime { time_millis: time_ms, token });
             consume_response::Response::Batch(v1::ConsumedBatch { resolved, position, ..Default::default() })
@@ -128,6 +158,8 @@ fn batch_out(batch: ConsumedBatch) -> v1::ConsumedBatch {
         acknowledgement: batch.acknowledgement,
         resolved: None,
         copied_after,
+        attempt: batch.attempt,
+        idle: false,
     }
 }
 
@@ -191,6 +223,8 @@ fn open_in(caller: &Guarded, open: v1::OpenConsumer) -> Result<OpenConsumer, Err
         transactions: open.transactions,
         resolved_interval_ms: open.resolved_interval_millis,
         is_exclusive: open.exclusive,
+        delivery: delivery_in(open.delivery)?,
+        until_idle: open.until_idle,
     })
 }
 

@@ -181,6 +181,11 @@ impl Consumer {
         self.streams.readable(table, |shard| self.is_done(shard))
     }
 
+    /// Differs each time the consumer is created or repositioned. `None`: it has no shards.
+    pub fn incarnation(&self) -> Option<u32> {
+        self.shards.values().next().map(|state| ConsumerShard::incarnation(state.epoch))
+    }
+
     pub(super) fn is_done(&self, shard: ShardKey) -> bool {
         self.shards.get(&shard).is_some_and(|it| it.position.is_done())
     }

@@ -4,9 +4,13 @@
 //! removed by its own node, if that no longer serves it, or by the catalog's leader, if the node is gone.
 
 pub(super) mod acknowledgement;
+pub(super) mod demand;
+mod idle;
+mod in_flight;
 pub(super) mod member;
 pub(super) mod owned;
 pub(super) mod position;
+mod replacement;
 pub(super) mod resolved;
 
 use std::{
@@ -31,6 +35,7 @@ use watertable_core::{
 };
 
 use self::{
+    demand::Delivery,
     member::{ExclusiveStart, Member, MemberEvent, MemberRequest},
     position::TablePosition,
 };
@@ -63,7 +68,8 @@ pub struct OpenConsumer {
     pub name: String,
     /// Where the consumer starts if it does not exist yet.
     pub start: ConsumerStart,
-    /// With the start `Position`: the position. It also moves an existing consumer, which must have no members.
+    /// With the start `Position`: the position. It also moves an existing consumer. That must have no members, unless the
+    /// program wants `positions`: then it replaces them.
     pub position: Option<String>,
     /// Which records the program wants.
     pub filter: Filter,
@@ -79,6 +85,10 @@ pub struct OpenConsumer {
     pub resolved_interval_ms: u32,
     /// See [`Join::is_exclusive`].
     pub is_exclusive: bool,
+    /// When it is sent batches.
+    pub delivery: Delivery,
+    /// Whether it wants to know when the consumer has caught up.
+    pub until_idle: bool,
 }
 
 /// A program's connection to its member. Dropping either half ends the membership.
@@ -195,6 +205,19 @@ impl Feeds {
         if options.transactions {
             self.require_acknowledgements()?;
         }
+        let is_sequential = options.delivery == Delivery::Sequential;
+        if is_sequential && options.credit == 0 {
+            return Err(Error::Invalid(
+                "credit is the most records in a batch, and must be at least 1".to_owned(),
+            ));
+        }
+        if options.until_idle && !is_sequential {
+            return Err(Error::Invalid("until_idle needs the delivery SEQUENTIAL".to_owned()));
+        }
+        if is_sequential && options.transactions {
+            self.node
+                .require_format(format::SEQUENTIAL_ACKNOWLEDGEMENTS, "handlers that return transactions")?;
+        }
         if options.is_exclusive {
             self.node.require_format(format::RESOLVED, "exclusive members of consumers")?;
         }
@@ -219,6 +242,9 @@ impl Feeds {
             timeline: format!("{}/{}/{}", catalog.cluster_id, table.id.0, table.recoveries),
             recoveries: table.recoveries,
         });
+        if options.positions && options.start == ConsumerStart::Position {
+            replacement::remove_members(&self.node, &catalog, &(table.id, options.name.clone())).await?;
+        }
         let member = self.node.random();
         // Listed here before the catalog knows the member, so that `lost_members` never reports it.
         let registration = Registration::new(self, member);
@@ -284,8 +310,9 @@ impl Feeds {
 
     fn saved_positions(&self, table: &Table, options: &OpenConsumer) -> Result<(Streams, Positions), Error> {
         let text = options.position.as_deref().unwrap_or_default();
-        let position = TablePosition::open(text, &self.node.catalog().secret)
-            .ok_or_else(|| Error::Invalid("the position is none of this cluster's".to_owned()))?;
+        let position = TablePosition::open(text, &self.node.catalog().secret).ok_or_else(|| {
+            Error::Invalid("this is not a consumer's position, or it is from another cluster".to_owned())
+        })?;
         if position.table != table.id {
             return Err(Error::Invalid("the position belongs to another table".to_owned()));
         }

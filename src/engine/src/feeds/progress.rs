@@ -174,6 +174,11 @@ impl Feeds {
         );
     }
 
+    /// Stores one report at once, instead of with the next batch of reports.
+    pub(super) async fn store_report(&self, reader: ReaderId, report: ConsumerProgress) -> Result<(), Error> {
+        self.store_reports(report.shard.group, &[(reader, report)].into()).await
+    }
+
     /// Stores the progress of consumers in a partition's log. Shards read to their end are reported to the catalog,
     /// which then assigns the shards after them.
     async fn store_reports(&self, group: GroupId, reports: &Reports) -> Result<(), Error> {

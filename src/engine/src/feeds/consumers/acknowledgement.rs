@@ -20,6 +20,8 @@ use crate::feeds::{
 };
 
 const PURPOSE: &str = "acknowledgement";
+/// A token's fields have a fixed order, so the kind with a further field has a purpose of its own.
+const NEXT_PURPOSE: &str = "acknowledgement of the next batch";
 
 /// The move of a consumer within a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,11 @@ pub(crate) struct Acknowledgement {
 impl Acknowledgement {
     pub(crate) fn seal(&self, secret: &[u8]) -> String {
         token::seal(self, PURPOSE, secret)
+    }
+
+    /// Seals it so that it is accepted only while batch `after` is the last one whose acknowledgement is stored.
+    pub(crate) fn seal_after(&self, after: u64, secret: &[u8]) -> String {
+        token::seal(&(after, self), NEXT_PURPOSE, secret)
     }
 }
 
@@ -48,7 +55,13 @@ impl Feeds {
 
     /// The part of a transaction that acknowledges a batch.
     pub(crate) fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
-        let opened = token::open(acknowledgement, PURPOSE, &self.node.catalog().secret);
+        let secret = &self.node.catalog().secret;
+        if let Some((after, Acknowledgement { key, reader, to })) =
+            token::open(acknowledgement, NEXT_PURPOSE, secret)
+        {
+            return Ok(Write::new(key, WriteAction::AcknowledgeNext { reader, after, to }));
+        }
+        let opened = token::open(acknowledgement, PURPOSE, secret);
         let invalid = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
         let Acknowledgement { key, reader, to } = opened.ok_or_else(invalid)?;
         Ok(Write::new(key, WriteAction::Acknowledge(reader, to)))

@@ -3,7 +3,7 @@
 //!
 //! One task per member. The catalog says which shards the member owns, and in which epoch; the log of a shard's
 //! partition says how far the consumer is in it. A shard that is to go to another member is released once everything
-//! sent is acknowledged, or after `RELEASE_TIMEOUT`.
+//! sent is acknowledged, or after `RELEASE_TIMEOUT`. A sequential member keeps the shard until it has answered its batch.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,8 +30,11 @@ use watertable_runtime::{finished, reached};
 use super::{
     OpenConsumer, Registration,
     acknowledgement::Acknowledgement,
+    demand::{Delivery, Demand},
+    idle,
     owned::{OutgoingBatch, OwnedShard, ReadResponse},
     position::TablePosition,
+    replacement::is_replaced,
     resolved::{ResolvedTime, ResolvedTimes},
 };
 use crate::feeds::{
@@ -54,6 +57,10 @@ pub enum MemberRequest {
     Committed(ShardId, u64),
     /// The program accepts this many more records.
     Credit(u32),
+    /// The program accepts this many more batches.
+    Pull(u32),
+    /// The program could not process this batch of the shard, and wants its records again.
+    Retry(ShardId, u64),
     /// The resolved times are to reach the one of this [token](ResolvedTime::token).
     Advance(String),
 }
@@ -69,6 +76,8 @@ pub enum MemberEvent {
         created: bool,
         /// Present if the member is exclusive.
         start: Option<ExclusiveStart>,
+        /// When it is sent batches.
+        delivery: Delivery,
     },
     /// The member owns this shard from now on.
     Assigned(StreamArn, ShardId),
@@ -78,6 +87,11 @@ pub enum MemberEvent {
     Batch(Box<ConsumedBatch>),
     /// A resolved time, and the consumer's position if the program wants positions.
     Resolved(ResolvedTime, Option<String>),
+    /// All records of all shards were acknowledged a moment ago.
+    Idle {
+        /// Whether a stream was removed before the consumer had read it, and no later stream has a batch to say so.
+        has_gap: bool,
+    },
 }
 
 /// Where an exclusive member starts.
@@ -116,6 +130,8 @@ pub struct ConsumedBatch {
     pub position: Option<String>,
     /// What acknowledges this batch in a transaction, if the program wants that.
     pub acknowledgement: Option<String>,
+    /// How often the member has been sent these records, with this time.
+    pub attempt: u32,
 }
 
 /// A value that only applies while a shard is in this epoch.
@@ -123,6 +139,13 @@ struct InEpoch<T> {
     shard: ShardKey,
     epoch: u64,
     value: T,
+}
+
+/// What answers the program's demand for a batch.
+#[derive(Clone, Copy)]
+enum Due {
+    Resolved,
+    Records(ShardKey),
 }
 
 type Pending<T> = FuturesUnordered<BoxFuture<'static, InEpoch<T>>>;
@@ -133,7 +156,7 @@ pub(super) struct Member {
     id: u64,
     _registration: Registration,
     options: OpenConsumer,
-    credit: u64,
+    demand: Demand,
     /// The number of the last batch.
     last_batch: u64,
     owned: BTreeMap<ShardKey, OwnedShard>,
@@ -142,12 +165,21 @@ pub(super) struct Member {
     events: VecDeque<MemberEvent>,
     reads: Pending<ReadResponse>,
     releases: Pending<Result<(), Error>>,
+    /// Acknowledgements that are being stored before the next batch of their shard is sent.
+    stores: Pending<Result<(), Error>>,
     /// The consumer's positions: to start reading newly owned shards, and to include the others in table positions.
     looked_up: BTreeMap<ShardKey, InEpoch<ShardPosition>>,
     lookup: Option<BoxFuture<'static, Vec<InEpoch<ShardPosition>>>>,
     /// When to look up the positions in the others again.
     refresh_at: Instant,
     resolved: Option<ResolvedTimes>,
+    /// The newest resolved time that was not sent yet.
+    resolved_time: Option<ResolvedTime>,
+    /// Whether the last batch was a resolved time.
+    was_resolved_last: bool,
+    /// Whether the program still waits to hear that the consumer has caught up.
+    awaits_idle: bool,
+    idle_check: Option<BoxFuture<'static, bool>>,
     /// If the member is exclusive: how often the table was recovered before it joined.
     recoveries: Option<u32>,
 }
@@ -162,22 +194,33 @@ impl Member {
         options: OpenConsumer,
     ) -> Self {
         let key = (table, options.name.clone());
+        let opened = MemberEvent::Opened {
+            member: registration.member,
+            created,
+            start: start.clone(),
+            delivery: options.delivery,
+        };
         Self {
+            resolved_time: None,
+            was_resolved_last: false,
+            awaits_idle: options.until_idle,
+            idle_check: None,
             resolved: resolved_interval
                 .map(|it| ResolvedTimes::new(registration.feeds.clone(), key.clone(), it)),
             recoveries: start.as_ref().map(|start| start.recoveries),
             feeds: registration.feeds.clone(),
             key,
             id: registration.member,
-            events: VecDeque::from([MemberEvent::Opened { member: registration.member, created, start }]),
+            events: VecDeque::from([opened]),
             _registration: registration,
-            credit: u64::from(options.credit),
+            demand: Demand::new(options.delivery, options.credit),
             options,
             last_batch: 0,
             owned: BTreeMap::new(),
             last_served: None,
             reads: FuturesUnordered::new(),
             releases: FuturesUnordered::new(),
+            stores: FuturesUnordered::new(),
             looked_up: BTreeMap::new(),
             lookup: None,
             refresh_at: Instant::now(),
@@ -218,6 +261,7 @@ impl Member {
         let (table_id, _) = self.key;
         let mut catalog = self.feeds.node.watch_catalog();
         let mut cut_off = std::pin::pin!(self.feeds.node.clone().until_member_is_cut_off(table_id));
+        let mut incarnation = None;
         loop {
             let now = catalog.borrow_and_update().clone();
             let Some(consumer) = now.consumers.get(&self.key) else {
@@ -225,10 +269,16 @@ impl Member {
             };
             let Some(table) = now.tables.get(&table_id) else { return Ok(()) };
             if !consumer.members.contains_key(&self.id) {
+                let saves_positions = self.options.positions && !self.options.is_exclusive;
+                if saves_positions && is_replaced(&mut catalog, &self.key, incarnation).await {
+                    let why = "another program has resumed the consumer at its own position, and has replaced this one";
+                    return Err(Error::Invalid(why.to_owned()));
+                }
                 return Err(Error::Unavailable(
                     "the member was removed from the consumer: it has to join again".to_owned(),
                 ));
             }
+            incarnation = consumer.incarnation();
             if self.recoveries.is_some_and(|recoveries| recoveries != table.recoveries) {
                 return Err(Error::unavailable("a partition of the table was recovered"));
             }
@@ -239,17 +289,22 @@ impl Member {
             }
             self.start_reads();
             self.resolve(consumer, table);
-            let wake = self.release_shards();
-            let ready = self.ready();
-            let has_output = ready.is_some() || !self.events.is_empty();
+            self.check_idle();
+            let instant = Instant::now();
+            self.release_shards(instant);
+            let wake = self.owned.values().filter_map(|owned| owned.wake_at(instant)).min();
+            let due = self.due(instant);
+            let has_output = due.is_some() || !self.events.is_empty();
             tokio::select! {
                 biased;
                 request = inbox.recv() => match request {
-                    Some(request) => self.on_request(request)?,
+                    Some(request) => self.on_request(request, table)?,
                     None => return Ok(()),
                 },
                 Some(read) = self.reads.next() => self.on_read(read)?,
                 Some(release) = self.releases.next() => self.on_release(release),
+                Some(store) = self.stores.next() => self.on_stored(store),
+                is_idle = finished(&mut self.idle_check) => self.on_idle_check(is_idle, consumer),
                 positions = finished(&mut self.lookup) => {
                     self.lookup = None;
                     self.looked_up.extend(positions.into_iter().map(|it| (it.shard, it)));
@@ -259,7 +314,10 @@ impl Member {
                     (Err(_), _) => return Ok(()),
                     (Ok(permit), Some(event)) => permit.send(Ok(event)),
                     (Ok(permit), None) => {
-                        let batch = ready.and_then(|shard| self.send(shard, consumer, table));
+                        let batch = due.and_then(|due| match due {
+                            Due::Resolved => self.send_resolved(consumer),
+                            Due::Records(shard) => self.send(shard, consumer, table),
+                        });
                         if let Some(batch) = batch {
                             permit.send(Ok(batch));
                         }
@@ -317,12 +375,14 @@ impl Member {
 
     /// Starts reading shards that the member now owns, and drops those it has lost.
     fn sync_ownership(&mut self, consumer: &Consumer, table: &Table) {
-        let (id, events) = (self.id, &mut self.events);
+        let id = self.id;
         self.owned.retain(|shard, owned| {
             let assigned = consumer.shards.get(shard);
             let stays = assigned.is_some_and(|it| it.owner == Some(id) && it.epoch == owned.epoch);
             if !stays && !owned.acknowledged.is_done() {
-                events.push_back(MemberEvent::Revoked(owned.stream.clone(), owned.id));
+                self.events.push_back(MemberEvent::Revoked(owned.stream.clone(), owned.id));
+                // The time counts on batches of this shard, which the program may now drop.
+                self.resolved_time = None;
             }
             stays
         });
@@ -337,8 +397,15 @@ impl Member {
                 let Some(start) = self.looked_up.get(shard) else { continue };
                 let assigned = ConsumerShard { position: start.value.clone(), ..assigned.clone() };
                 let numbering = catalog.numbering(stream.stream_ms, partition.group);
-                let mut owned =
-                    OwnedShard::new(consumer.streams, table, stream, partition, numbering, &assigned);
+                let mut owned = OwnedShard::new(
+                    consumer.streams,
+                    table,
+                    stream,
+                    partition,
+                    numbering,
+                    &assigned,
+                    self.options.delivery,
+                );
                 if self.resolved.is_some() {
                     owned.reader.wake_at_any_entry();
                 }
@@ -357,19 +424,36 @@ impl Member {
     fn resolve(&mut self, consumer: &Consumer, table: &Table) {
         if let Some(time) = self.resolved.as_mut().and_then(|times| times.poll(table, consumer, &self.owned))
         {
-            let position = self.options.positions.then(|| self.table_position(consumer));
-            self.events.retain(|event| !matches!(event, MemberEvent::Resolved(..)));
-            self.events.push_back(MemberEvent::Resolved(time, position));
+            self.resolved_time = Some(time);
+        }
+    }
+
+    /// Asks whether the whole consumer has caught up, once this member's own shards have.
+    fn check_idle(&mut self) {
+        if self.awaits_idle && self.idle_check.is_none() && self.owned.values().all(OwnedShard::is_caught_up)
+        {
+            let own = self.owned.iter().map(|(shard, owned)| (*shard, owned.acknowledged.clone()));
+            self.idle_check =
+                Some(idle::check(self.feeds.clone(), self.key.clone(), self.id, own.collect()).boxed());
+        }
+    }
+
+    fn on_idle_check(&mut self, is_idle: bool, consumer: &Consumer) {
+        self.idle_check = None;
+        if is_idle {
+            self.awaits_idle = false;
+            self.events.push_back(MemberEvent::Idle { has_gap: consumer.has_missed_stream });
         }
     }
 
     /// Starts reads of the owned shards, if the program has credit left.
     fn start_reads(&mut self) {
-        if self.credit == 0 {
+        let records_max = self.demand.read_ahead();
+        if records_max == 0 {
             return;
         }
         for (shard, owned) in &mut self.owned {
-            if let Some(request) = owned.next_read(self.credit) {
+            if let Some(request) = owned.next_read(records_max) {
                 let (shard, epoch) = (*shard, owned.epoch);
                 let read = request.send(self.feeds.node.clone(), shard);
                 self.reads.push(read.map(move |value| InEpoch { shard, epoch, value }).boxed());
@@ -387,15 +471,9 @@ impl Member {
         Ok(())
     }
 
-    /// Releases shards that are to go to other members. Returns when the next one is due.
-    fn release_shards(&mut self) -> Option<Instant> {
-        let mut wake: Option<Instant> = None;
-        for (shard, owned) in &mut self.owned {
-            let Some(deadline) = owned.release_deadline() else { continue };
-            if !owned.is_acknowledged() && deadline > Instant::now() {
-                wake = Some(wake.map_or(deadline, |wake| wake.min(deadline)));
-                continue;
-            }
+    /// Releases shards that are to go to other members.
+    fn release_shards(&mut self, now: Instant) {
+        for (shard, owned) in self.owned.iter_mut().filter(|(_, owned)| owned.is_release_due(now)) {
             owned.is_releasing = true;
             let (feeds, shard, epoch) = (self.feeds.clone(), *shard, owned.epoch);
             let report = owned.progress(&self.key, self.id);
@@ -408,7 +486,6 @@ impl Member {
             };
             self.releases.push(release.boxed());
         }
-        wake
     }
 
     /// Handles the end of a release. The catalog then says who owns the shard: another member; or still this one,
@@ -422,12 +499,32 @@ impl Member {
         }
     }
 
+    /// What to send as the next batch, if the program wants one.
+    fn due(&self, now: Instant) -> Option<Due> {
+        if !self.demand.wants_batch() {
+            return None;
+        }
+        let records = self.ready(now).map(Due::Records);
+        let resolved = self.resolved_time.as_ref().map(|_| Due::Resolved);
+        // Otherwise resolved times could take all pulls of a slow program.
+        let is_turn_of_records = self.was_resolved_last && self.options.delivery != Delivery::Push;
+        if is_turn_of_records { records.or(resolved) } else { resolved.or(records) }
+    }
+
     /// The next shard with something to send, in turn.
-    fn ready(&self) -> Option<ShardKey> {
+    fn ready(&self, now: Instant) -> Option<ShardKey> {
         let is_later = |shard: &ShardKey| self.last_served.is_some_and(|last_served| *shard > last_served);
-        let ready = |owned: &OwnedShard| owned.is_ready(self.credit);
+        let ready = |owned: &OwnedShard| owned.is_ready(self.demand.credit(), now);
         let next = self.owned.iter().find(|(shard, owned)| is_later(shard) && ready(owned));
         next.or_else(|| self.owned.iter().find(|(_, owned)| ready(owned))).map(|(shard, _)| *shard)
+    }
+
+    fn send_resolved(&mut self, consumer: &Consumer) -> Option<MemberEvent> {
+        let time = self.resolved_time.take()?;
+        self.demand.on_sent(0);
+        self.was_resolved_last = true;
+        let position = self.options.positions.then(|| self.table_position(consumer, None));
+        Some(MemberEvent::Resolved(time, position))
     }
 
     fn send(&mut self, shard: ShardKey, consumer: &Consumer, table: &Table) -> Option<MemberEvent> {
@@ -435,9 +532,14 @@ impl Member {
         self.last_batch += 1;
         let now_ms = self.feeds.node.now_ms();
         let owned = self.owned.get_mut(&shard)?;
-        let OutgoingBatch { records, is_copy, copy_ends, has_gap } =
-            owned.send(self.last_batch, self.credit)?;
-        self.credit -= (records.len() as u64).min(self.credit);
+        let OutgoingBatch { records, is_copy, copy_ends, has_gap, attempt } =
+            owned.send(self.last_batch, self.demand.credit())?;
+        self.demand.on_sent(records.len());
+        self.was_resolved_last = false;
+        if is_copy {
+            // Copied items may show changes after that time.
+            self.resolved_time = None;
+        }
         let oldest_ms = records.first().map_or(0, |record| now_ms.saturating_sub(record.created_ms));
         let batch = ConsumedBatch {
             stream: owned.stream.clone(),
@@ -450,36 +552,67 @@ impl Member {
             at_risk: !is_copy && is_at_risk(&self.feeds.node, table, oldest_ms),
             position: None,
             acknowledgement: None,
+            attempt,
             records,
         };
-        let acknowledgement = (self.options.transactions && !batch.records.is_empty()).then(|| {
+        let is_sequential = self.options.delivery == Delivery::Sequential;
+        let has_acknowledgement = self.options.transactions && (is_sequential || !batch.records.is_empty());
+        let acknowledgement = has_acknowledgement.then(|| {
             let to = Checkpoint { number: self.last_batch, ..encode_checkpoint(owned.epoch, &owned.sent) };
             let reader = consumer_reader(&self.feeds.node.catalog(), &self.key, shard, owned.epoch);
             let key = reader.key(owned.table, owned.first_hash);
-            Acknowledgement { key, reader, to }.seal(&self.feeds.node.catalog().secret)
+            let acknowledgement = Acknowledgement { key, reader, to };
+            let secret = &self.feeds.node.catalog().secret;
+            if is_sequential {
+                acknowledgement.seal_after(owned.number, secret)
+            } else {
+                acknowledgement.seal(secret)
+            }
         });
         if !is_copy {
             self.feeds.node.metrics().record_stream_read(&batch.records);
         }
         self.feeds.node.metrics().record_consumed(batch.records.len());
         self.report(shard, false);
-        let position = self.options.positions.then(|| self.table_position(consumer));
+        let position = self.options.positions.then(|| self.table_position(consumer, Some(shard)));
         Some(MemberEvent::Batch(Box::new(ConsumedBatch { position, acknowledgement, ..batch })))
     }
 
-    /// The consumer's position in all shards, after everything sent to this member.
-    fn table_position(&self, consumer: &Consumer) -> String {
+    /// The consumer's position in all shards, after everything delivered to this member, and after the batch of `sending`.
+    fn table_position(&self, consumer: &Consumer, sending: Option<ShardKey>) -> String {
         let known = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
         let mut positions: BTreeMap<ShardKey, ShardPosition> = known.collect();
         positions.extend(self.looked_up.iter().map(|(shard, it)| (*shard, it.value.clone())));
-        positions.extend(self.owned.iter().map(|(shard, owned)| (*shard, owned.sent.clone())));
+        for (shard, owned) in &self.owned {
+            let position = if sending == Some(*shard) { &owned.sent } else { owned.delivered() };
+            positions.insert(*shard, position.clone());
+        }
         let (table, _) = self.key;
         TablePosition { table, positions }.seal(&self.feeds.node.catalog().secret)
     }
 
-    fn on_request(&mut self, request: MemberRequest) -> Result<(), Error> {
+    fn on_request(&mut self, request: MemberRequest, table: &Table) -> Result<(), Error> {
         match request {
-            MemberRequest::Credit(more) => self.credit = self.credit.saturating_add(u64::from(more)),
+            MemberRequest::Credit(records) => self.demand.add_credit(records),
+            MemberRequest::Pull(_) if self.options.delivery == Delivery::Push => {
+                return Err(Error::Invalid("pull needs the delivery PULL or SEQUENTIAL".to_owned()));
+            }
+            MemberRequest::Pull(batches) => self.demand.add_pulls(batches),
+            MemberRequest::Retry(..) if self.options.delivery != Delivery::Sequential => {
+                return Err(Error::Invalid("retry needs the delivery SEQUENTIAL".to_owned()));
+            }
+            // Nothing can be written to a deleted table, so the transaction of each further attempt would fail, too.
+            MemberRequest::Retry(..) if self.options.transactions && table.deleted_ms.is_some() => {
+                return Err(Error::Invalid(format!(
+                    "table {} is deleted, so a transaction cannot acknowledge its last records: read them without transactions",
+                    table.name
+                )));
+            }
+            MemberRequest::Retry(id, number) => {
+                if let Some(owned) = self.owned.get_mut(&ShardKey::from(id)) {
+                    owned.give_back(number, Instant::now());
+                }
+            }
             MemberRequest::Advance(token) => {
                 let unasked = || Error::Invalid("the member has not asked for resolved times".to_owned());
                 self.resolved.as_mut().ok_or_else(unasked)?.advance(&token)?;
@@ -490,16 +623,57 @@ impl Member {
                 return Err(Error::Invalid(format!("batch {number} was acknowledged, but was not sent")));
             }
             MemberRequest::Acknowledge(id, number) | MemberRequest::Committed(id, number) => {
-                let shard = ShardKey::from(id);
-                // Too late if the shard went to another member: the records are delivered again.
-                if let Some(owned) = self.owned.get_mut(&shard) {
-                    owned.acknowledge(number);
-                    // What a transaction has acknowledged is in the log already.
-                    self.report(shard, matches!(request, MemberRequest::Acknowledge(..)));
-                }
+                self.on_acknowledged(id.into(), number, matches!(request, MemberRequest::Committed(..)));
             }
         }
         Ok(())
+    }
+
+    /// `is_committed`: a transaction has stored the acknowledgement already.
+    fn on_acknowledged(&mut self, shard: ShardKey, number: u64, is_committed: bool) {
+        // Too late if the shard went to another member: the records are delivered again.
+        let Some(owned) = self.owned.get_mut(&shard) else { return };
+        let number_before = owned.number;
+        owned.acknowledge(number);
+        let has_moved = owned.number != number_before;
+        // The transaction of the next batch is refused unless this acknowledgement is stored by then.
+        let is_named_by_next = self.options.transactions && self.options.delivery == Delivery::Sequential;
+        if has_moved && is_named_by_next && !is_committed && !owned.acknowledged.is_done() {
+            self.store(shard);
+        } else {
+            self.report(shard, !is_committed);
+        }
+    }
+
+    /// Stores how far a shard is acknowledged. The shard's next batch waits for that.
+    fn store(&mut self, shard: ShardKey) {
+        let Some(owned) = self.owned.get_mut(&shard) else { return };
+        owned.is_storing = true;
+        let epoch = owned.epoch;
+        let report = ConsumerProgress { number: owned.number, ..owned.progress(&self.key, self.id) };
+        let reader = consumer_reader(&self.feeds.node.catalog(), &self.key, shard, epoch);
+        let feeds = self.feeds.clone();
+        let store = async move {
+            let stored = feeds.store_report(reader, report).await;
+            if stored.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            InEpoch { shard, epoch, value: stored }
+        };
+        self.stores.push(store.boxed());
+    }
+
+    fn on_stored(&mut self, store: InEpoch<Result<(), Error>>) {
+        let Some(owned) = self.owned.get_mut(&store.shard).filter(|owned| owned.epoch == store.epoch) else {
+            return;
+        };
+        match store.value {
+            Ok(()) => owned.is_storing = false,
+            Err(error) => {
+                tracing::debug!(%error, member = self.id, "could not store an acknowledgement; retrying");
+                self.store(store.shard);
+            }
+        }
     }
 
     /// Reports how far a shard is acknowledged, so that it is stored, if that has changed.

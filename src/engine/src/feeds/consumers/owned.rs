@@ -6,6 +6,8 @@
 //! however long the copy takes. (After DBLog: Andreakis, Papapanagiotou, "DBLog: A Watermark Based Change-Data-Capture
 //! Framework", 2020; here the log's own positions are the watermarks.) A split ends the copy with an empty page as of the
 //! seal, and the children continue after the same key.
+//!
+//! For a member that pulls, a page of changes grows while it waits to be sent, up to one full batch.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -26,11 +28,11 @@ use watertable_core::{
     stream::{Cursor, Numbering, Record, RecordBuilder, ShardId, StreamArn},
 };
 
-use super::{OpenConsumer, position::AFTER_GAP};
+use super::{OpenConsumer, demand::Delivery, in_flight::InFlight, position::AFTER_GAP};
 use crate::node::log_reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard};
 use crate::{
     feeds::Error,
-    node::{CopyPage, CopyRequest, LoggedChange, Node, project},
+    node::{CopyPage, CopyRequest, LoggedChange, Node, PAGE_BYTES, project},
 };
 
 /// Most unacknowledged batches of one shard.
@@ -66,11 +68,14 @@ pub(crate) enum ReadResponse {
 }
 
 /// The next batch to send.
+#[derive(Clone)]
 pub(crate) struct OutgoingBatch {
     pub records: Vec<Record>,
     pub is_copy: bool,
     pub copy_ends: bool,
     pub has_gap: bool,
+    /// How often it has been sent, with this time.
+    pub attempt: u32,
 }
 
 /// The position of a record, after which a batch may end.
@@ -88,8 +93,18 @@ struct BufferedPage {
     end: ShardPosition,
 }
 
+impl BufferedPage {
+    /// Whether later changes may be added to it.
+    fn has_room(&self, records_max: usize) -> bool {
+        let bytes = || self.records.iter().map(|(_, record)| record.size_bytes).sum::<usize>();
+        let is_of_open_stream = !self.is_copy && matches!(self.end, ShardPosition::At(_));
+        is_of_open_stream && self.records.len() < records_max && bytes() < PAGE_BYTES
+    }
+}
+
 /// A member's state in a shard that it owns.
 pub(crate) struct OwnedShard {
+    delivery: Delivery,
     pub stream: StreamArn,
     pub id: ShardId,
     pub epoch: u64,
@@ -113,13 +128,22 @@ pub(crate) struct OwnedShard {
     reported_at: Instant,
     /// Unacknowledged batches: their numbers, and the shard's position after each.
     unacknowledged: VecDeque<(u64, ShardPosition)>,
+    /// For a sequential member: the unacknowledged batch.
+    in_flight: Option<InFlight>,
+    /// Whether the next batch waits until `acknowledged` is stored.
+    pub is_storing: bool,
     page: Option<BufferedPage>,
     /// Copied items that wait until the changes before them are sent.
     copied: Option<CopyPage>,
     is_reading: bool,
     /// Whether to discard the result of the current read.
     is_stale: bool,
+    /// Whether changes are missing before the next batch.
     has_gap: bool,
+    /// Whether changes are missing after `page`.
+    has_gap_after_page: bool,
+    /// Whether the last read of changes has found none.
+    is_drained: bool,
     /// Whether an empty batch has shown the program that there are no more records for now.
     is_idle: bool,
     /// The deadline for releasing the shard, if it is to go to another member.
@@ -136,10 +160,12 @@ impl OwnedShard {
         partition: &Partition,
         numbering: Numbering,
         assigned: &ConsumerShard,
+        delivery: Delivery,
     ) -> Self {
         let opened = stream.shards.get(&partition.group).map_or(0, |shard| shard.opened);
         let is_begun = assigned.position != ShardPosition::after_entry(opened);
         Self {
+            delivery,
             stream: StreamArn { table: table.name.clone(), stream_ms: stream.stream_ms },
             id: ShardId { created_ms: stream.stream_ms, group: partition.group },
             epoch: assigned.epoch,
@@ -165,12 +191,16 @@ impl OwnedShard {
             },
             reported_at: Instant::now(),
             unacknowledged: VecDeque::new(),
+            in_flight: None,
+            is_storing: false,
             page: None,
             copied: None,
             is_reading: false,
             is_stale: false,
             has_gap: assigned.position.cursor() == Some(AFTER_GAP)
                 || (!is_begun && was_off_before(streams, table, stream, partition.group)),
+            has_gap_after_page: false,
+            is_drained: false,
             is_idle: false,
             release_by: None,
             is_releasing: false,
@@ -183,6 +213,7 @@ impl OwnedShard {
             self.release_by = Some(deadline);
             // The next owner reads again what was read but not sent.
             (self.page, self.copied) = (None, None);
+            self.has_gap_after_page = false;
             self.reader.seek(self.sent.clone());
             self.is_stale = self.is_reading;
         }
@@ -191,29 +222,58 @@ impl OwnedShard {
         }
     }
 
-    pub(crate) fn release_deadline(&self) -> Option<Instant> {
-        self.release_by.filter(|_| !self.is_releasing)
+    /// Whether to hand the shard to another member now.
+    pub(crate) fn is_release_due(&self, now: Instant) -> bool {
+        let Some(deadline) = self.release_by.filter(|_| !self.is_releasing) else { return false };
+        match &self.in_flight {
+            // However long the handler takes: otherwise the next owner could overtake it.
+            Some(in_flight) => in_flight.retry_at().is_some(),
+            None => self.unacknowledged.is_empty() || deadline <= now,
+        }
     }
 
-    /// The cursor before which the program has been sent everything, or has been told of the gap.
-    pub(crate) fn sent_before(&self) -> Option<Cursor> {
-        match self.sent {
+    /// The next time at which a release or a retry becomes due.
+    pub(crate) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let due = match &self.in_flight {
+            Some(in_flight) => in_flight.retry_at(),
+            None => self.release_by,
+        };
+        due.filter(|due| *due > now)
+    }
+
+    /// How far the program certainly has the records. A sequential member may still give its batch back.
+    pub(crate) fn delivered(&self) -> &ShardPosition {
+        if self.delivery == Delivery::Sequential { &self.acknowledged } else { &self.sent }
+    }
+
+    /// The cursor before which everything is [delivered](Self::delivered), or the program has been told of the gap.
+    pub(crate) fn delivered_before(&self) -> Option<Cursor> {
+        match *self.delivered() {
             ShardPosition::At(cursor) if !self.has_gap => cursor,
             _ => None,
         }
     }
 
-    pub(crate) fn is_acknowledged(&self) -> bool {
-        self.unacknowledged.is_empty()
+    /// Whether everything that the shard had at the last read is acknowledged.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let is_read = self.is_drained || self.sent.is_done();
+        is_read && self.page.is_none() && self.unacknowledged.is_empty()
     }
 
     /// The next read, which counts as started; `None` if none is due.
     pub(crate) fn next_read(&mut self, credit: u64) -> Option<ReadRequest> {
-        let waits = self.is_reading || self.page.is_some() || self.release_by.is_some();
+        let waits = self.is_reading || self.has_gap_after_page || self.release_by.is_some();
         if waits || self.unacknowledged.len() >= BATCHES_MAX {
             return None;
         }
-        let limit = usize::try_from(credit).unwrap_or(usize::MAX).clamp(1, RECORDS_PER_PAGE_MAX);
+        let is_pulled = self.delivery != Delivery::Push;
+        let batch_max = usize::try_from(credit).unwrap_or(usize::MAX).clamp(1, RECORDS_PER_PAGE_MAX);
+        let limit = match &self.page {
+            None => batch_max,
+            Some(page) if is_pulled && page.has_room(batch_max) => batch_max - page.records.len(),
+            Some(_) => return None,
+        };
+        let waits_for_records = if is_pulled { self.is_drained } else { self.is_idle };
         let request = match (self.reader.position(), &self.copied) {
             (ShardPosition::Copying { after, next }, None) => {
                 // If an entry was sent in part, the copy must include all of it.
@@ -225,7 +285,7 @@ impl OwnedShard {
             (ShardPosition::Copying { .. }, Some(_)) => {
                 ReadRequest::Changes(self.reader.request(limit, false)?)
             }
-            _ => ReadRequest::Changes(self.reader.request(limit, self.is_idle)?),
+            _ => ReadRequest::Changes(self.reader.request(limit, waits_for_records)?),
         };
         self.is_reading = true;
         Some(request)
@@ -239,6 +299,7 @@ impl OwnedShard {
         now_ms: u64,
     ) -> Result<(), Error> {
         self.is_reading = false;
+        self.is_drained = false;
         if std::mem::take(&mut self.is_stale) || self.release_by.is_some() {
             return Ok(()); // it is read again, by this member or the next owner
         }
@@ -252,6 +313,10 @@ impl OwnedShard {
             ReadResponse::Changes(response) => match self.reader.on_response(response) {
                 Ok(Some(changes)) => self.buffer_changes(changes, options, now_ms),
                 Ok(None) => Ok(()),
+                Err(Error::Trimmed) if self.page.is_some() => {
+                    self.has_gap_after_page = true;
+                    Ok(())
+                }
                 Err(Error::Trimmed) => {
                     (self.has_gap, self.copied) = (true, None);
                     Ok(())
@@ -354,9 +419,20 @@ impl OwnedShard {
     /// Makes a page the next one to send. If there is nothing to send, only the shard's position moves on.
     fn buffer(&mut self, page: BufferedPage, is_drained: bool) {
         self.reader.seek(page.end.clone());
+        self.is_drained = is_drained;
+        if let Some(waiting) = &mut self.page {
+            assert!(!waiting.is_copy && !page.is_copy, "only pages of changes grow");
+            self.is_idle &= page.records.is_empty();
+            waiting.records.extend(page.records);
+            waiting.end = page.end;
+            return;
+        }
         let ends_copy = page.is_copy && matches!(page.end, ShardPosition::At(_));
         let signals_idle = is_drained && !self.is_idle && matches!(page.end, ShardPosition::At(_));
-        if !page.records.is_empty() || ends_copy || signals_idle || self.has_gap || page.end.is_done() {
+        // A handler is called only if it has something to do.
+        let signals =
+            self.delivery != Delivery::Sequential && (ends_copy || signals_idle || page.end.is_done());
+        if !page.records.is_empty() || self.has_gap || signals {
             self.is_idle = page.records.is_empty() && is_drained;
             self.page = Some(page);
         } else {
@@ -365,7 +441,7 @@ impl OwnedShard {
                 Some((_, position)) => *position = page.end,
                 // Only entries without changes were passed, such as stored progress. Reporting that would add another
                 // such entry.
-                None if is_drained && self.reported == self.acknowledged => {
+                None if is_drained && self.reported == self.acknowledged && !page.end.is_done() => {
                     (self.reported, self.acknowledged) = (page.end.clone(), page.end);
                 }
                 None => self.acknowledged = page.end,
@@ -374,12 +450,28 @@ impl OwnedShard {
     }
 
     /// Whether a batch may be sent with this credit. One without records needs none.
-    pub(crate) fn is_ready(&self, credit: u64) -> bool {
-        self.page.as_ref().is_some_and(|page| credit > 0 || page.records.is_empty())
+    pub(crate) fn is_ready(&self, credit: u64, now: Instant) -> bool {
+        match &self.in_flight {
+            Some(in_flight) => {
+                self.release_by.is_none() && in_flight.retry_at().is_some_and(|due| due <= now)
+            }
+            None if self.is_storing => false,
+            None => self.page.as_ref().is_some_and(|page| credit > 0 || page.records.is_empty()),
+        }
     }
 
     /// Takes the next batch, with at most `credit` records.
     pub(crate) fn send(&mut self, number: u64, credit: u64) -> Option<OutgoingBatch> {
+        if let Some(in_flight) = &mut self.in_flight {
+            assert_eq!(
+                self.unacknowledged.len(),
+                1,
+                "a sequential member has one batch of a shard at a time"
+            );
+            // With the new number, a late answer to an earlier attempt changes nothing.
+            self.unacknowledged[0] = (number, self.sent.clone());
+            return Some(in_flight.resend());
+        }
         let mut page = self.page.take()?;
         let fits = usize::try_from(credit).unwrap_or(usize::MAX).min(page.records.len());
         let rest = page.records.split_off(fits);
@@ -393,6 +485,7 @@ impl OwnedShard {
             is_copy,
             has_gap: std::mem::take(&mut self.has_gap),
             records: page.records.into_iter().map(|(_, record)| record).collect(),
+            attempt: 1,
         };
         if !ends {
             self.page = Some(BufferedPage { records: rest, is_copy, end: page.end });
@@ -405,13 +498,40 @@ impl OwnedShard {
             Some((_, last)) => *last = position,
             None => self.acknowledged = position,
         }
+        if self.delivery == Delivery::Sequential {
+            assert!(needs_acknowledgement, "a sequential member gets no empty batches");
+            self.in_flight = Some(InFlight::new(sending.clone()));
+        }
+        if ends {
+            self.on_page_sent();
+        }
         Some(sending)
+    }
+
+    /// Acts on what was read while the page waited.
+    fn on_page_sent(&mut self) {
+        if std::mem::take(&mut self.has_gap_after_page) {
+            self.has_gap = true;
+        } else if self.delivery == Delivery::Pull && self.is_drained && !self.sent.is_done() {
+            // The current read waits for new records, so it would take long to say that there are none.
+            let end = self.sent.clone();
+            self.buffer(BufferedPage { records: VecDeque::new(), is_copy: false, end }, true);
+        }
+    }
+
+    /// Has a sequential member's batch sent again after a pause.
+    pub(crate) fn give_back(&mut self, number: u64, now: Instant) {
+        let is_current = self.unacknowledged.back().is_some_and(|(last, _)| *last == number);
+        if let Some(in_flight) = self.in_flight.as_mut().filter(|_| is_current) {
+            in_flight.give_back(now);
+        }
     }
 
     /// Marks all batches up to `number` as acknowledged.
     pub(crate) fn acknowledge(&mut self, number: u64) {
         while let Some((first, position)) = self.unacknowledged.pop_front_if(|(first, _)| *first <= number) {
             (self.number, self.acknowledged) = (first, position);
+            self.in_flight = None;
         }
     }
 

@@ -142,7 +142,7 @@ fn a_position_at_the_end_of_a_retired_grandparent_has_a_gap() {
     }
 }
 
-fn owned(assigned: &ConsumerShard) -> OwnedShard {
+fn owned(assigned: &ConsumerShard, delivery: Delivery) -> OwnedShard {
     let table = table(None);
     let partition = Partition {
         group: GROUP,
@@ -163,6 +163,7 @@ fn owned(assigned: &ConsumerShard) -> OwnedShard {
         &partition,
         Numbering::new(GROUP, 0),
         assigned,
+        delivery,
     )
 }
 
@@ -178,63 +179,7 @@ struct Program {
 }
 
 impl Program {
-    fn step(&mut self, partition: &FakePartition, credit: u64) {
-        if let Some(read) = self.reading.take() {
-            self.owned.on_read(read, &self.options, 1).expect("it can be read");
-        }
-        while self.owned.is_ready(credit) {
-            self.last += 1;
-            let Some(OutgoingBatch { records, has_gap, .. }) = self.owned.send(self.last, credit) else {
-                break;
-            };
-            if has_gap {
-                self.copy.clear(); // the copy begins again
-            }
-            assert!(records.len() as u64 <= credit, "more than the program wants");
-            for record in records {
-                match record.new_image.filter(|_| record.event_name != EventName::Remove) {
-                    Some(image) => drop(self.copy.insert(record.keys, image)),
-                    None => drop(self.copy.remove(&record.keys)),
-                }
-            }
-        }
-        self.reading = self.owned.next_read(credit).map(|request| partition.respond(request));
-    }
-
-    /// Another member continues where this one's acknowledgements end.
-    fn hand_over(&mut self, epoch: u64) {
-        let position = self.owned.acknowledged.clone();
-        self.owned = owned(&ConsumerShard { epoch, owner: Some(epoch), assignee: Some(epoch), position });
-        self.reading = None;
-    }
-}
-
-#[derive(Clone, Debug)]
-enum Event {
-    Write(u8, bool),
-    Step(u64),
-    Acknowledge,
-    PassOn,
-}
-
-fn event() -> impl Strategy<Value = Event> {
-    prop_oneof![
-        4 => (0..6_u8, any::<bool>()).prop_map(|(id, is_there)| Event::Write(id, is_there)),
-        4 => (1..4_u64).prop_map(Event::Step),
-        1 => Just(Event::Acknowledge),
-        1 => Just(Event::PassOn),
-    ]
-}
-
-proptest! {
-    #[test]
-    fn a_copy_and_the_changes_after_it_add_up_to_the_table(
-        before in proptest::collection::vec(0..6_u8, 0..6),
-        events in proptest::collection::vec(event(), 0..60),
-    ) {
-        let mut partition = FakePartition::default();
-        before.into_iter().for_each(|id| partition.write(id, true));
-        let position = ShardPosition::Copying { after: None, next: None };
+    fn new(position: ShardPosition, delivery: Delivery) -> Self {
         let first = ConsumerShard { epoch: 1, owner: Some(1), assignee: Some(1), position };
         let options = OpenConsumer {
             table: TableName::parse("orders").expect("valid"),
@@ -245,15 +190,104 @@ proptest! {
             projection: None,
             credit: 1,
             positions: false,
-            transactions: false, resolved_interval_ms: 0, is_exclusive: false,
+            transactions: false,
+            resolved_interval_ms: 0,
+            is_exclusive: false,
+            delivery,
+            until_idle: false,
         };
-        let mut program = Program { owned: owned(&first), options, copy: BTreeMap::new(), last: 0, reading: None };
+        Self { owned: owned(&first, delivery), options, copy: BTreeMap::new(), last: 0, reading: None }
+    }
+
+    /// Ends the current read, and begins the next.
+    fn read(&mut self, partition: &FakePartition, credit: u64) {
+        self.finish_read();
+        self.reading = self.owned.next_read(credit).map(|request| partition.respond(request));
+    }
+
+    fn finish_read(&mut self) {
+        if let Some(read) = self.reading.take() {
+            self.owned.on_read(read, &self.options, 1).expect("it can be read");
+        }
+    }
+
+    /// The next batch, if one is ready once all pauses are over.
+    fn pull(&mut self, credit: u64) -> Option<OutgoingBatch> {
+        if !self.owned.is_ready(credit, Instant::now() + Duration::from_secs(60)) {
+            return None;
+        }
+        self.last += 1;
+        self.owned.send(self.last, credit)
+    }
+
+    fn step(&mut self, partition: &FakePartition, credit: u64) {
+        self.finish_read();
+        while let Some(OutgoingBatch { records, has_gap, attempt, .. }) = self.pull(credit) {
+            if has_gap {
+                self.copy.clear(); // the copy begins again
+            }
+            assert!(attempt > 1 || records.len() as u64 <= credit, "more than the program wants");
+            for record in records {
+                match record.new_image.filter(|_| record.event_name != EventName::Remove) {
+                    Some(image) => drop(self.copy.insert(record.keys, image)),
+                    None => drop(self.copy.remove(&record.keys)),
+                }
+            }
+        }
+        self.read(partition, credit);
+    }
+
+    /// Another member continues where this one's acknowledgements end.
+    fn hand_over(&mut self, epoch: u64) {
+        let position = self.owned.acknowledged.clone();
+        self.owned = owned(
+            &ConsumerShard { epoch, owner: Some(epoch), assignee: Some(epoch), position },
+            self.options.delivery,
+        );
+        self.reading = None;
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    Write(u8, bool),
+    Step(u64),
+    Read(u64),
+    Acknowledge,
+    GiveBack,
+    PassOn,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        4 => (0..6_u8, any::<bool>()).prop_map(|(id, is_there)| Event::Write(id, is_there)),
+        4 => (1..4_u64).prop_map(Event::Step),
+        2 => (1..4_u64).prop_map(Event::Read),
+        1 => Just(Event::Acknowledge),
+        1 => Just(Event::GiveBack),
+        1 => Just(Event::PassOn),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn a_copy_and_the_changes_after_it_add_up_to_the_table(
+        before in proptest::collection::vec(0..6_u8, 0..6),
+        events in proptest::collection::vec(event(), 0..60),
+        delivery in prop_oneof![Just(Delivery::Push), Just(Delivery::Pull), Just(Delivery::Sequential)],
+    ) {
+        let mut partition = FakePartition::default();
+        before.into_iter().for_each(|id| partition.write(id, true));
+        let position = ShardPosition::Copying { after: None, next: None };
+        let mut program = Program::new(position, delivery);
         let mut epoch = 1;
         for event in events {
             match event {
                 Event::Write(id, is_there) => partition.write(id, is_there),
                 Event::Step(credit) => program.step(&partition, credit),
                 Event::Acknowledge => program.owned.acknowledge(program.last),
+                Event::Read(credit) => program.read(&partition, credit),
+                Event::GiveBack => program.owned.give_back(program.last, Instant::now()),
                 Event::PassOn => {
                     epoch += 1;
                     program.hand_over(epoch);
@@ -270,4 +304,79 @@ proptest! {
         let copied: BTreeSet<&Bytes> = program.copy.values().collect();
         prop_assert_eq!(items, copied);
     }
+}
+
+fn stream_reader(delivery: Delivery) -> Program {
+    Program::new(ShardPosition::after_entry(1), delivery)
+}
+
+/// Writes items, and lets the program read after each.
+fn trickle(program: &mut Program, partition: &mut FakePartition, ids: std::ops::Range<u8>) {
+    for id in ids {
+        partition.write(id, true);
+        program.read(partition, 10);
+    }
+    program.finish_read();
+}
+
+#[test]
+fn a_batch_grows_until_it_is_pulled_or_full() {
+    let sizes = [Delivery::Push, Delivery::Pull, Delivery::Sequential].map(|delivery| {
+        let mut program = stream_reader(delivery);
+        trickle(&mut program, &mut FakePartition::default(), 0..15);
+        program.pull(100).map(|batch| batch.records.len())
+    });
+    assert_eq!(sizes, [Some(1), Some(10), Some(10)]);
+}
+
+#[test]
+fn a_gap_behind_a_waiting_page_is_told_after_that_page() {
+    let mut program = stream_reader(Delivery::Pull);
+    let mut partition = FakePartition::default();
+    trickle(&mut program, &mut partition, 0..2);
+    program.owned.next_read(10).expect("the page has room");
+    program.reading = Some(ReadResponse::Changes(Err(Error::Trimmed)));
+    program.read(&partition, 10);
+    assert_eq!(program.pull(10).map(|batch| (batch.records.len(), batch.has_gap)), Some((2, false)));
+    trickle(&mut program, &mut partition, 2..3);
+    assert!(program.pull(10).is_some_and(|batch| batch.has_gap));
+}
+
+#[test]
+fn a_batch_that_is_given_back_comes_again_before_later_records() {
+    let mut program = stream_reader(Delivery::Sequential);
+    let mut partition = FakePartition::default();
+    trickle(&mut program, &mut partition, 0..2);
+    let first = program.pull(10).expect("there are records");
+    trickle(&mut program, &mut partition, 2..5);
+    assert!(program.pull(10).is_none(), "the first batch has no answer");
+
+    let now = Instant::now();
+    program.owned.give_back(1, now);
+    assert!(!program.owned.is_ready(10, now), "there is a pause first");
+    let again = program.pull(10).expect("it comes again");
+    assert_eq!((again.records, again.attempt), (first.records, 2));
+
+    program.owned.acknowledge(1);
+    assert!(program.pull(10).is_none(), "only the current attempt can be acknowledged");
+    program.owned.acknowledge(2);
+    assert_eq!(program.pull(10).map(|batch| (batch.records.len(), batch.attempt)), Some((3, 1)));
+}
+
+#[test]
+fn a_shard_stays_with_a_running_handler_beyond_the_deadline() {
+    let now = Instant::now();
+    let leaving = |delivery| {
+        let mut program = stream_reader(delivery);
+        trickle(&mut program, &mut FakePartition::default(), 0..2);
+        program.pull(10).expect("there are records");
+        program.owned.set_leaving(true, now);
+        program.owned
+    };
+    assert!(leaving(Delivery::Pull).is_release_due(now));
+    let mut sequential = leaving(Delivery::Sequential);
+    assert!(!sequential.is_release_due(now));
+    sequential.give_back(1, now);
+    assert!(sequential.is_release_due(now));
+    assert!(!sequential.is_ready(10, now + Duration::from_secs(60)), "the next owner retries the batch");
 }

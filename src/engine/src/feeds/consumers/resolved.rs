@@ -67,7 +67,7 @@ impl ResolvedTimes {
             return None;
         }
         let time_ms = self.resolver.poll(table, |shard| match owned.get(&shard) {
-            Some(owned) => owned.sent_before(),
+            Some(owned) => owned.delivered_before(),
             None => self.others.get(&shard).copied(),
         });
         if self.lookup.is_none() {

@@ -1,0 +1,56 @@
+//! The one batch of a shard that a sequential member has been sent and has not acknowledged. The node keeps it, so that a
+//! handler that fails gets exactly the same records again.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::owned::OutgoingBatch;
+
+/// The pause before the second attempt. It doubles with each further one.
+const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+pub(super) struct InFlight {
+    batch: OutgoingBatch,
+    /// When to send the batch again. `None`: the program is working on it.
+    retry_at: Option<Instant>,
+}
+
+impl InFlight {
+    pub(super) fn new(batch: OutgoingBatch) -> Self {
+        Self { batch, retry_at: None }
+    }
+
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    pub(super) fn give_back(&mut self, now: Instant) {
+        self.retry_at.get_or_insert(now + pause_after(self.batch.attempt));
+    }
+
+    /// The batch for its next attempt.
+    pub(super) fn resend(&mut self) -> OutgoingBatch {
+        assert!(self.retry_at.is_some(), "only a batch that was given back is sent again");
+        self.retry_at = None;
+        self.batch.attempt = self.batch.attempt.saturating_add(1);
+        self.batch.clone()
+    }
+}
+
+fn pause_after(attempt: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(attempt.saturating_sub(1));
+    PAUSE_FIRST.saturating_mul(factor).min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_doubles_up_to_its_maximum() {
+        let pauses = [1, 2, 9, 10, u32::MAX].map(|attempt| pause_after(attempt).as_millis());
+        assert_eq!(pauses, [100, 200, 25_600, 30_000, 30_000]);
+    }
+}
