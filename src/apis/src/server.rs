@@ -13,6 +13,7 @@ mod catch_up;
 mod cluster_id;
 mod connections;
 mod deadline;
+mod discovery;
 mod endpoint;
 mod grpc_health;
 mod probes;
@@ -49,10 +50,10 @@ async fn run(settings: Settings, environment: Environment) -> Result<Node, Start
     let probes = Arc::new(probes::Probes::new(feeds.clone()));
     let services = services.add_service(grpc_health::start(&node, probes.clone()));
     let services = services.add_service(node.peer_service()).into_axum_router();
-    let router = probes::routes(services, probes).merge(console::routes());
+    let router = probes::routes(services, probes.clone()).merge(console::routes());
     let guard = Guard::start(feeds);
     let endpoint = endpoint::Endpoint { guard: guard.clone(), json };
     let router = endpoint.clone().routes(lambda::routes(router, guard));
-    node.spawn("server", connections::run(connections, connections::Port::new(endpoint, router)));
+    node.spawn("server", connections::run(connections, connections::Port::new(endpoint, router, probes)));
     Ok(node)
 }

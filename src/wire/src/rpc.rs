@@ -21,7 +21,8 @@ pub mod wire;
 
 pub use address::{host_of, is_one_machine, stands_for_all};
 pub use cluster::{
-    CLUSTER_HEADER, MINORITY_HEADER, NO_CLUSTER, cluster_named_in, continues_cluster, recovered_cluster_id,
+    CLUSTER_HEADER, MINORITY_HEADER, NO_CLUSTER, NODES_HEADER, cluster_named_in, continues_cluster,
+    recovered_cluster_id,
 };
 pub use codec::Codec;
 pub use connect::{

@@ -11,6 +11,9 @@
 //!   node.
 //! - Connections from other nodes are never closed: without them nothing can be written.
 //!
+//! A node that is not ready asks its clients to connect again, so that a load balancer can give them another node. HTTP/2
+//! connections get a GOAWAY, and HTTP/1.1 connections are closed after their next response. Requests under way are finished.
+//!
 //! Over HTTP/2 one connection may carry thousands of requests at once, so their heads count towards the same memory
 //! budget as their bodies (`node::Share`).
 
@@ -59,8 +62,9 @@ use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 use super::{
     access::{self, is_grpc, is_of_health},
     cluster_id::ClusterId,
-    deadline,
+    deadline, discovery,
     endpoint::Endpoint,
+    probes::Probes,
     refused::{BatchAttempt, RefusedBatches, is_refusal},
     turns::{self, Turns},
 };
@@ -81,6 +85,8 @@ const HEAD_BYTES: usize = 2 * 1024;
 const HEADER_BYTES: usize = 128;
 /// How long a connection that is being closed may take to finish its last requests.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node with clients checks that it is still ready.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after the system has refused a connection, usually because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// At the limit, this part of the maximum is closed at once: choosing connections means looking at all.
@@ -106,13 +112,21 @@ pub(super) struct Port {
     cluster: ClusterId,
     turns: Arc<Turns>,
     refused: RefusedBatches,
+    probes: Arc<Probes>,
 }
 
 impl Port {
-    pub(crate) fn new(endpoint: Endpoint, router: Router) -> Arc<Self> {
+    pub(crate) fn new(endpoint: Endpoint, router: Router, probes: Arc<Probes>) -> Arc<Self> {
         let cluster = ClusterId::new(endpoint.guard.node().cluster_id());
         let router = router.with_state(()); // once for all requests
-        Arc::new(Self { endpoint, cluster, router, turns: Turns::new(), refused: RefusedBatches::default() })
+        Arc::new(Self {
+            endpoint,
+            cluster,
+            router,
+            turns: Turns::new(),
+            refused: RefusedBatches::default(),
+            probes,
+        })
     }
 }
 
@@ -122,6 +136,7 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
     let max = node.environment().connections_max;
     node.spawn("turns", port.turns.clone().give());
     let guests = Arc::new(Guests { max, open: Mutex::default() });
+    node.spawn("readiness", watch_readiness(port.probes.clone(), guests.clone()));
     let mut is_refused = false;
     // Closing takes a moment, so more than `max` connections may be open meanwhile.
     let places_max = max + max / 4 + 1;
@@ -155,6 +170,16 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
         }
     }
     node.fail("the listening socket closed".to_owned());
+}
+
+/// Sends the clients away while the node is not ready. Runs until the node stops.
+async fn watch_readiness(probes: Arc<Probes>, guests: Arc<Guests>) {
+    loop {
+        tokio::time::sleep(READINESS_INTERVAL).await;
+        if guests.has_clients() && !probes.keeps_clients().await {
+            guests.send_clients_away();
+        }
+    }
 }
 
 /// Starts the requests of an HTTP/2 connection: each with a turn, unless they are another node's.
@@ -220,6 +245,13 @@ async fn serve(
         }
         if guest.has_request() {
             connection.as_mut().graceful_shutdown();
+            // A client that is only sent away may finish its calls, unless its connection is evicted meanwhile.
+            if guests.contains(&guest) && !guest.is_surplus {
+                tokio::select! {
+                    ended = &mut connection => return ended,
+                    () = guest.leave.notified() => {}
+                }
+            }
             return tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()));
         }
         Ok(())
@@ -276,6 +308,9 @@ async fn handle(
     let waited = arrived.elapsed();
     let timeout = deadline::of_request(&head.headers);
     let is_of_health = is_of_health(path);
+    guest.has_work.fetch_or(!is_of_health, Ordering::Relaxed);
+    let names_nodes = is_call && discovery::is_requested(&head.headers);
+    let is_http_1 = head.version != Version::HTTP_2;
     let mut response = match (!is_node).then(|| node.reserve_memory(bytes)).transpose() {
         _ if is_call && let Some(refusal) = port.cluster.refusal(&head.headers) => refusal,
         _ if guest.is_surplus && !is_node => {
@@ -297,7 +332,7 @@ async fn handle(
             };
             let late = || Status::deadline_exceeded("the call took longer than its client waits").into_http();
             let left = timeout.map(|timeout| timeout.saturating_sub(waited));
-            let response =
+            let mut response =
                 deadline::within(left, route(&port, remote, head, body)).await.unwrap_or_else(late);
             if let Some(share) = share {
                 share.release();
@@ -305,6 +340,9 @@ async fn handle(
             let is_refused = response.headers().get("grpc-status").is_some_and(|status| status != "0");
             if response.status().is_success() && !is_refused && !is_of_health {
                 guest.is_served.store(true, Ordering::Relaxed);
+                if names_nodes {
+                    discovery::name_nodes_in(response.headers_mut(), &node.catalog(), node.id());
+                }
             }
             response
         }
@@ -314,6 +352,9 @@ async fn handle(
     }
     if names_cluster {
         port.cluster.name_in(response.headers_mut());
+    }
+    if is_http_1 && guest.is_sent_away.load(Ordering::Relaxed) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response.map(|body| ResponseBody { body, _busy: busy }))
 }
@@ -392,6 +433,8 @@ impl Guests {
             is_surplus: is_full,
             is_served: AtomicBool::new(false),
             is_multiplexed: AtomicBool::new(false),
+            has_work: AtomicBool::new(false),
+            is_sent_away: AtomicBool::new(false),
             leave: Notify::new(),
             is_node: AtomicBool::new(false),
             state: Mutex::new(GuestState { since: now, waiting: 0, arriving: None, has_request: false }),
@@ -408,6 +451,26 @@ impl Guests {
     /// Closes some connections that wait for no response.
     fn evict(&self) {
         lock(&self.open).evict(self.max, Instant::now());
+    }
+
+    /// Whether the connection is open, and was not evicted.
+    fn contains(&self, guest: &Guest) -> bool {
+        lock(&self.open).guests.contains_key(&guest.id)
+    }
+
+    fn has_clients(&self) -> bool {
+        lock(&self.open).guests.values().any(|guest| guest.is_client())
+    }
+
+    /// Asks all clients to connect again.
+    fn send_clients_away(&self) {
+        for guest in lock(&self.open).guests.values().filter(|guest| guest.is_client()) {
+            let is_new = !guest.is_sent_away.swap(true, Ordering::Relaxed);
+            // Closing an idle HTTP/1.1 connection could hit a request on its way, whose outcome would then be unknown.
+            if is_new && guest.is_multiplexed.load(Ordering::Relaxed) {
+                guest.leave.notify_one();
+            }
+        }
     }
 
     fn leave(&self, guest: &Guest) {
@@ -449,6 +512,10 @@ struct Guest {
     is_multiplexed: AtomicBool,
     /// Whether it is another node's.
     is_node: AtomicBool,
+    /// Whether it has had a request other than a check of gRPC's health service.
+    has_work: AtomicBool,
+    /// Whether it was asked to connect again, because the node was not ready.
+    is_sent_away: AtomicBool,
     /// Notified when the connection must close.
     leave: Notify,
     state: Mutex<GuestState>,
@@ -487,6 +554,11 @@ impl Guest {
     /// Whether it is new, and none of its requests has succeeded yet.
     fn is_fresh(&self, now: Instant) -> bool {
         !self.is_served.load(Ordering::Relaxed) && now.duration_since(self.accepted_at) < FRESH
+    }
+
+    /// A health checker is no client: it asks about this very node, and a GOAWAY could cancel its question.
+    fn is_client(&self) -> bool {
+        self.has_work.load(Ordering::Relaxed) && !self.is_node.load(Ordering::Relaxed)
     }
 
     /// Whether it is a client's, and has no request that waits for its response.

@@ -71,12 +71,21 @@ impl Probes {
 
     /// `false` if clients are better off at another node.
     pub(crate) async fn is_ready(&self) -> bool {
+        self.is_in_service() && self.health().await.groups.iter().any(GroupHealth::is_writable)
+    }
+
+    /// Like [`is_ready`](Self::is_ready), but cheap enough to ask all the time. The catalog is one of the groups, so while it
+    /// has its majority, there is no need to look at the others.
+    pub(super) async fn keeps_clients(&self) -> bool {
+        (self.is_in_service() && self.feeds.node().has_catalog_majority()) || self.is_ready().await
+    }
+
+    fn is_in_service(&self) -> bool {
         let node = self.feeds.node();
         node.readiness().wants_clients()
             && node.is_ready()
             && !node.is_sidelined(node.id())
             && node.ensure_not_frozen().is_ok()
-            && self.health().await.groups.iter().any(GroupHealth::is_writable)
     }
 
     async fn health(&self) -> Arc<Health> {

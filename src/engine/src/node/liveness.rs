@@ -53,7 +53,7 @@ impl Node {
     }
 
     /// Whether the catalog's leader is up, and most of its voters are up with good disks.
-    pub(super) fn has_catalog_majority(&self) -> bool {
+    pub fn has_catalog_majority(&self) -> bool {
         let status = self.catalog_group().status();
         let is_well = |node: &&NodeId| self.is_up(**node) && !self.peers().is_stalled(**node);
         status.leader.is_some_and(|leader| self.is_up(leader))

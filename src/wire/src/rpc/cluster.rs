@@ -9,6 +9,9 @@ use tonic::metadata::MetadataMap;
 pub const CLUSTER_HEADER: &str = "watertable-cluster";
 /// An answer to `/ready` has this header if the node does not reach most nodes of its cluster.
 pub const MINORITY_HEADER: &str = "watertable-minority";
+/// A gRPC call with this header asks for the addresses of the cluster's nodes. If the call succeeds, its answer has them in the
+/// same header, with commas between them. Since version 0.5.
+pub const NODES_HEADER: &str = "watertable-nodes";
 /// No cluster has this id. So a call that names it does nothing but learn the node's.
 pub const NO_CLUSTER: &str = "none";
 
