@@ -16,6 +16,8 @@ pub(super) struct Binding {
     has_answer: bool,
     /// The addresses that have answered for other clusters since this one last answered.
     strangers: BTreeSet<String>,
+    /// Whether the client has had a cluster before.
+    had_cluster: bool,
 }
 
 impl Binding {
@@ -27,6 +29,12 @@ impl Binding {
     /// Whether calls may be spread over the nodes. Before that, they could reach two clusters at once.
     pub(super) fn is_settled(&self) -> bool {
         self.has_answer
+    }
+
+    /// Whether the client has left its cluster, and has no other yet. Only a given address may then name one: any cluster may
+    /// listen at an address that the former cluster has named.
+    pub(super) fn has_left(&self) -> bool {
+        self.had_cluster && !self.has_answer
     }
 
     /// Takes note of an answer. Errors: it is of another cluster; says so to people.
@@ -50,7 +58,7 @@ impl Binding {
     /// Leaves the cluster if all these addresses have answered for others.
     pub(super) fn leave_if_gone<'a>(&mut self, mut addresses: impl Iterator<Item = &'a str>) {
         if addresses.all(|address| self.strangers.contains(address)) {
-            *self = Self::default();
+            *self = Self { had_cluster: true, ..Self::default() };
         }
     }
 }

@@ -13,7 +13,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
 use watertable_wire::rpc::{
-    CLUSTER_HEADER, cluster_named_in, connect_error, describe_connect_error, wire::v1,
+    CLUSTER_HEADER, NODES_HEADER, cluster_named_in, connect_error, describe_connect_error, wire::v1,
 };
 
 use super::{
@@ -81,7 +81,7 @@ impl Client {
             error => error,
         };
         loop {
-            let leader = self.leader(target);
+            let leader = self.leader(target).filter(|_| !self.shared.pool.has_left_cluster());
             let node =
                 leader.as_ref().map_or_else(|| self.shared.pool.any(avoid.as_ref()), |it| it.node.clone());
             let left = deadline - Instant::now();
@@ -176,6 +176,9 @@ impl Client {
         if let Some(cluster) = self.shared.pool.cluster() {
             request.metadata_mut().insert(CLUSTER_HEADER, cluster);
         }
+        if self.shared.pool.is_discovery_due() {
+            request.metadata_mut().insert(NODES_HEADER, AsciiMetadataValue::from_static("?"));
+        }
         request
     }
 
@@ -201,12 +204,18 @@ impl Client {
     /// The result of a reply. A node of another cluster counts as one that does not answer.
     fn accept<T>(&self, node: &Node, reply: Reply<T>, limit: Duration) -> Result<T, Failure> {
         let named = cluster_of(&reply).map(str::to_owned);
+        let nodes = nodes_of(&reply).map(str::to_owned);
         let result = result_of(node, reply, limit);
         if result.as_ref().is_err_and(Failure::is_silence) {
             return result;
         }
         match self.shared.pool.admit(node, named.as_deref()) {
-            Ok(()) => result,
+            Ok(()) => {
+                if let Some(nodes) = nodes {
+                    self.shared.pool.discover(&nodes);
+                }
+                result
+            }
             Err(why) => Err(Failure::of_other_cluster(why, result.err())),
         }
     }
@@ -362,6 +371,12 @@ impl Client {
 /// The cluster that a reply names.
 pub(super) fn cluster_of<T>(reply: &Reply<T>) -> Option<&str> {
     cluster_named_in(reply.as_ref()?.as_ref().map_or_else(Status::metadata, Response::metadata))
+}
+
+/// The addresses of the cluster's nodes, if a reply names them.
+fn nodes_of<T>(reply: &Reply<T>) -> Option<&str> {
+    let response = reply.as_ref()?.as_ref().ok()?;
+    response.metadata().get(NODES_HEADER)?.to_str().ok()
 }
 
 /// The result of a reply, whatever its cluster.

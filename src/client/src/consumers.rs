@@ -3,20 +3,24 @@
 //! When its connection breaks, a [`Consumption`] opens again at another node. Unacknowledged records are then handed
 //! out again, to this or another member. Acknowledgements of earlier deliveries are ignored. An exclusive member does
 //! not open again: only its program knows where to start.
+//!
+//! A member pulls each batch when its program asks for the next event. An exclusive member, which loses no shard to another, is
+//! pushed its batches instead.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use watertable_core::model::{Item, TableName};
 use watertable_wire::rpc::wire::v1::{self, consume_request, consume_response};
 
 use super::{
     Client, Record,
     call::Target,
+    consumer_call::{Arrival, ConsumerCall},
     error::{Error, Kind},
     items::decode,
     method::{Intent, Method},
@@ -26,7 +30,7 @@ use super::{
 };
 
 pub use v1::{
-    Consumer, ConsumerMember, ConsumerShard, ConsumerStart, OpenConsumer,
+    Consumer, ConsumerDelivery, ConsumerMember, ConsumerShard, ConsumerStart, OpenConsumer,
     consumer_shard::Phase as ConsumerPhase,
 };
 
@@ -37,17 +41,14 @@ const REQUESTS_MAX: usize = 64;
 pub struct Consumption {
     reopening: Reopening,
     open: OpenConsumer,
-    link: Option<Link>,
+    link: Option<ConsumerCall>,
+    /// It outlives a read that times out: otherwise a program with short timeouts could never join again. The mutex only keeps
+    /// this type `Sync`.
+    opening: Mutex<Option<Opening>>,
     /// How often the call was opened.
     opened: u64,
     /// Whether the node ended the last call without an error.
     was_ended: bool,
-}
-
-struct Link {
-    node: Arc<Node>,
-    requests: mpsc::Sender<Bytes>,
-    told: Streaming<Bytes>,
 }
 
 /// What a member receives.
@@ -91,6 +92,8 @@ pub struct ConsumedBatch {
     /// A resolved time, ms since 1970, if `OpenConsumer::resolved_interval_millis` asked for them: every change with a
     /// [`Record::committed_ms`] up to it has been handed out here, or is acknowledged. Such a batch has no shard and no records.
     pub resolved_ms: Option<u64>,
+    /// How often this member has been handed these records, from 1. Only [`Client::process`] hands them out again.
+    pub attempt: u32,
     pub(super) acknowledgement: Option<String>,
     number: u64,
     opened: u64,
@@ -109,6 +112,7 @@ impl ConsumedBatch {
             at_risk: batch.at_risk,
             position: batch.position,
             resolved_ms: batch.resolved.map(|resolved| resolved.time_millis),
+            attempt: batch.attempt.max(1),
             acknowledgement: batch.acknowledgement,
             number: batch.batch,
             opened,
@@ -119,9 +123,21 @@ impl ConsumedBatch {
 impl Client {
     /// Joins a consumer. `open.credit` is how many records may be handed out without being acknowledged. Errors: those
     /// of opening the call; later ones are returned by `next`.
-    pub async fn consume(&self, open: OpenConsumer) -> Result<Consumption, Error> {
-        let mut consumption =
-            Consumption { reopening: Reopening::new(self), open, link: None, opened: 0, was_ended: false };
+    ///
+    /// An acknowledgement covers all earlier batches of its shard, also one that the program has failed to process.
+    /// [`process`](Self::process) retries such a batch.
+    pub async fn consume(&self, mut open: OpenConsumer) -> Result<Consumption, Error> {
+        if open.delivery() == ConsumerDelivery::Unspecified && !open.exclusive {
+            open.set_delivery(ConsumerDelivery::Pull);
+        }
+        let mut consumption = Consumption {
+            reopening: Reopening::new(self),
+            open,
+            link: None,
+            opening: Mutex::default(),
+            opened: 0,
+            was_ended: false,
+        };
         consumption.ensure_open().await?;
         Ok(consumption)
     }
@@ -169,18 +185,26 @@ impl Client {
 impl Consumption {
     /// The next event. `None`: the table is deleted and everything was read. Errors: `Rejected` if the consumer is
     /// deleted; `Unavailable` if no node has answered within the client's deadline. Calling it again tries again.
+    ///
+    /// Dropping the future loses no event, so it can be given a timeout.
     pub async fn next(&mut self) -> Result<Option<Consumed>, Error> {
         let Some(response) = self.next_undecoded().await? else { return Ok(None) };
+        if let Some(link) = &mut self.link {
+            link.track_credit(&response);
+        }
         Ok(Some(match response {
             consume_response::Response::Opened(v1::ConsumerOpened { member_id, created, .. }) => {
                 Consumed::Opened { member_id, created }
             }
             consume_response::Response::Assigned(shard) => Consumed::Assigned(shard.shard_id),
             consume_response::Response::Revoked(shard) => Consumed::Revoked(shard.shard_id),
-            consume_response::Response::Batch(batch) => {
-                Consumed::Batch(ConsumedBatch::from_wire(batch, self.opened)?)
-            }
+            consume_response::Response::Batch(batch) => Consumed::Batch(self.decode(batch)?),
         }))
+    }
+
+    /// Decodes a batch that the current call has brought.
+    pub(super) fn decode(&self, batch: v1::ConsumedBatch) -> Result<ConsumedBatch, Error> {
+        ConsumedBatch::from_wire(batch, self.opened)
     }
 
     /// Like `next`, but returns the node's message. Answer it with [`send`](Self::send).
@@ -192,22 +216,22 @@ impl Consumption {
                 opened => opened?,
             }
             let Some(link) = &mut self.link else { continue };
-            let failure = match link.told.message().await {
-                Ok(Some(message)) => {
+            let failure = match link.receive().await {
+                Arrival::Message(response) => {
                     self.reopening.heard_from(&link.node);
                     self.was_ended = false;
-                    let told = v1::ConsumeResponse::decode(message).map_err(Error::malformed)?;
                     // The consumer exists now. Opening again must continue at its position, not at the requested start.
                     (self.open.start, self.open.position, self.open.timestamp_millis) = (0, None, None);
-                    let Some(response) = told.response else { continue };
+                    let Some(response) = response else { continue };
                     return Ok(Some(response));
                 }
+                Arrival::Malformed(error) => return Err(Error::malformed(error)),
                 // A node that shuts down may end the call as if all were read. Opening again shows whether it was.
-                Ok(None) => {
+                Arrival::End => {
                     self.was_ended = true;
                     Failure::from(Status::unavailable("the call was ended by the node"))
                 }
-                Err(status) => Failure::from(status),
+                Arrival::Broken(status) => Failure::from(status),
             };
             if let Some(link) = self.link.take() {
                 if self.open.exclusive {
@@ -229,38 +253,60 @@ impl Consumption {
     }
 
     async fn processed(&mut self, batch: &ConsumedBatch, committed: bool) {
-        let count = u32::try_from(batch.records.len() + batch.copied.len()).unwrap_or(u32::MAX);
-        let says_something = count > 0 || batch.gap || batch.copy_end;
-        if batch.opened != self.opened || !says_something {
-            return;
+        let has_content =
+            !batch.records.is_empty() || !batch.copied.is_empty() || batch.gap || batch.copy_end;
+        if let Some(link) = self.link_of(batch).filter(|_| has_content) {
+            link.acknowledge(v1::Acknowledge {
+                shard_id: batch.shard_id.clone(),
+                batch: batch.number,
+                committed,
+            })
+            .await;
         }
-        let (shard_id, number) = (batch.shard_id.clone(), batch.number);
-        self.send(consume_request::Request::Acknowledge(v1::Acknowledge {
-            shard_id,
-            batch: number,
-            committed,
-        }))
-        .await;
-        if count > 0 {
-            self.send(consume_request::Request::Credit(count)).await;
+    }
+
+    /// Gives a batch of a sequential member back, so that its records come again.
+    pub(super) async fn retry(&mut self, batch: &ConsumedBatch) {
+        if let Some(link) = self.link_of(batch).filter(|_| batch.resolved_ms.is_none()) {
+            let retry = v1::RetryBatch { shard_id: batch.shard_id.clone(), batch: batch.number };
+            link.send(consume_request::Request::Retry(retry)).await;
         }
+    }
+
+    /// The number of the call that is open, if one is.
+    pub(super) fn call_number(&self) -> Option<u64> {
+        self.link.as_ref().map(|_| self.opened)
+    }
+
+    /// The call that has brought a batch, unless it has ended.
+    fn link_of(&mut self, batch: &ConsumedBatch) -> Option<&mut ConsumerCall> {
+        self.link.as_mut().filter(|_| batch.opened == self.opened)
     }
 
     /// Ends the membership and waits until the acknowledgements have arrived.
     pub async fn close(mut self) {
-        let Some(Link { requests, mut told, .. }) = self.link.take() else { return };
-        drop(requests);
-        let end = async { while let Ok(Some(_)) = told.message().await {} };
+        self.leave().await;
+    }
+
+    /// Like `close`, but the next read joins again.
+    pub(super) async fn leave(&mut self) {
+        let Some(link) = self.link.take() else { return };
         // Do not wait for ever for a node that does not answer.
-        let _ = tokio::time::timeout(self.reopening.client.shared.options.deadline, end).await;
+        let _ = tokio::time::timeout(self.reopening.client.shared.options.deadline, link.close()).await;
+    }
+
+    /// Like `leave`, and the next read joins at another node.
+    pub(super) async fn leave_node(&mut self) {
+        if let Some(link) = &self.link {
+            self.reopening.avoid(link.node.clone());
+        }
+        self.leave().await;
     }
 
     /// Sends a message to the node, unless the call is broken.
     pub async fn send(&mut self, request: consume_request::Request) {
-        let request = v1::ConsumeRequest { request: Some(request) };
-        if let Some(link) = &self.link {
-            // If the connection is broken, `next` notices.
-            let _ = link.requests.send(request.encode_to_vec().into()).await;
+        if let Some(link) = &mut self.link {
+            link.send(request).await;
         }
     }
 
@@ -273,19 +319,34 @@ impl Consumption {
                     "the exclusive member was interrupted: join again",
                 ));
             }
-            let node = self.reopening.node();
-            let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
-            let open = consume_request::Request::Open(self.open.clone());
-            let open = v1::ConsumeRequest { request: Some(open) }.encode_to_vec().into();
-            requests.try_send(open).expect("an empty queue has room");
-            match self.reopening.client.open(&node, Method::CONSUME, ReceiverStream::new(outgoing)).await {
-                Ok(told) => {
+            let opening = self.opening.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let opened = opening.get_or_insert_with(|| open_call(&self.reopening, &self.open)).await;
+            *opening = None;
+            match opened {
+                Ok(call) => {
                     self.opened += 1;
-                    self.link = Some(Link { node, requests, told });
+                    self.link = Some(call);
                 }
-                Err(failure) => self.reopening.refused(node, failure).await?,
+                Err((node, failure)) => self.reopening.refused(node, failure).await?,
             }
         }
         Ok(())
     }
+}
+
+/// An attempt to open the call. Errors: the node, and why it has failed there.
+type Opening = BoxFuture<'static, Result<ConsumerCall, (Arc<Node>, Failure)>>;
+
+fn open_call(reopening: &Reopening, open: &OpenConsumer) -> Opening {
+    let client = reopening.client.clone();
+    let node = reopening.node();
+    let (requests, outgoing) = mpsc::channel(REQUESTS_MAX);
+    let request = v1::ConsumeRequest { request: Some(consume_request::Request::Open(open.clone())) };
+    requests.try_send(request.encode_to_vec().into()).expect("an empty queue has room");
+    Box::pin(async move {
+        match client.open(&node, Method::CONSUME, ReceiverStream::new(outgoing)).await {
+            Ok(responses) => Ok(ConsumerCall::new(node, requests, responses)),
+            Err(failure) => Err((node, failure)),
+        }
+    })
 }

@@ -43,7 +43,9 @@ mod backups;
 mod binding;
 mod bundles;
 mod call;
+mod consumer_call;
 mod consumers;
+mod credit;
 mod error;
 mod expression;
 mod indexes;
@@ -53,6 +55,7 @@ mod method;
 mod options;
 mod pool;
 mod prepared;
+mod process;
 mod query;
 mod record;
 mod reopening;
@@ -79,8 +82,8 @@ pub use backups::{
     RestorePlan, RestoreQuery, RestoreStatus, UnplannedTable, WindowList,
 };
 pub use consumers::{
-    Consumed, ConsumedBatch, Consumer, ConsumerMember, ConsumerPhase, ConsumerShard, ConsumerStart,
-    Consumption, OpenConsumer,
+    Consumed, ConsumedBatch, Consumer, ConsumerDelivery, ConsumerMember, ConsumerPhase, ConsumerShard,
+    ConsumerStart, Consumption, OpenConsumer,
 };
 pub use error::{Answer, Error, Kind};
 pub use expression::Expression;
@@ -89,6 +92,7 @@ pub use items::{BatchGet, BatchWrite, Got, ReadOptions, WriteOptions, Written};
 pub use method::Method;
 pub use options::Options;
 pub use prepared::Prepared;
+pub use process::{HandlerError, HandlerOutput, OnError, ProcessError, Processor};
 pub use query::{Page, Query, Scan};
 pub use record::{Record, SequenceNumber};
 pub use search::{
@@ -162,6 +166,13 @@ impl Client {
                 has_connected: false.into(),
             }),
         })
+    }
+
+    /// Keeps the client from asking the cluster for its nodes: for tests of what one node does.
+    #[doc(hidden)]
+    pub fn without_discovery(self) -> Self {
+        self.shared.pool.never_discover();
+        self
     }
 
     /// The addresses of all known nodes, those given to `connect` first.

@@ -2,6 +2,8 @@
 //!
 //! A node that does not answer is skipped for `DOWN_MIN`, doubling up to `DOWN_MAX` while it stays silent. So an
 //! address that is not reachable from here (a cluster behind address translation) is not tried by every call.
+//!
+//! The cluster also names its nodes in a header. Those are a reserve: they get calls only while no other node is left.
 
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -25,6 +27,8 @@ const DOWN_MAX: Duration = Duration::from_secs(30);
 const UPGRADE: Duration = Duration::from_secs(60);
 /// How long a node counts as slow after it was.
 pub(super) const SLOW_FOR: Duration = Duration::from_secs(10);
+/// How often to ask the cluster for its nodes.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -115,6 +119,10 @@ impl Dialer {
 pub(super) struct Pool {
     /// First the nodes the client was given, in that order, then those it has learned of.
     nodes: Mutex<Vec<Arc<Node>>>,
+    /// The nodes that the cluster has named last. Locked alone, or after `nodes`.
+    reserve: Mutex<Vec<Arc<Node>>>,
+    /// When to ask for them again, in milliseconds since the pool was created.
+    discovery_due_ms: AtomicU64,
     /// How many it was given.
     given: usize,
     /// Locked alone, or after `nodes`.
@@ -140,6 +148,8 @@ impl Pool {
         };
         let mut pool = Self {
             nodes: Mutex::default(),
+            reserve: Mutex::default(),
+            discovery_due_ms: AtomicU64::new(0),
             given: 0,
             binding: Mutex::default(),
             turn: AtomicUsize::new(0),
@@ -163,9 +173,19 @@ impl Pool {
         if let Some(node) = nodes.iter().find(|node| node.address == address) {
             return Ok(node.clone());
         }
-        let (endpoint, connector) = (self.endpoint(address)?, self.connector.clone());
-        let dialer = Dialer { endpoint, address: address.to_owned(), connector };
-        let node = Arc::new(Node {
+        let reserved = self.reserve().iter().find(|node| node.address == address).cloned();
+        let node = reserved.map_or_else(|| self.new_node(address), Ok)?;
+        nodes.push(node.clone());
+        Ok(node)
+    }
+
+    fn new_node(&self, address: &str) -> Result<Arc<Node>, Error> {
+        let dialer = Dialer {
+            endpoint: self.endpoint(address)?,
+            address: address.to_owned(),
+            connector: self.connector.clone(),
+        };
+        Ok(Arc::new(Node {
             address: address.to_owned(),
             channels: (0..self.options.channels_per_node.max(1)).map(|_| dialer.channel()).collect(),
             dialer,
@@ -174,21 +194,50 @@ impl Pool {
             down_until_ms: AtomicU64::new(0),
             refused_bundle: Mutex::default(),
             slow: Mutex::default(),
-        });
-        nodes.push(node.clone());
-        Ok(node)
+        }))
     }
 
-    /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, any node. Until one has
-    /// answered, it is the first such node.
+    fn reserve(&self) -> MutexGuard<'_, Vec<Arc<Node>>> {
+        self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a call should ask for the cluster's nodes.
+    pub(super) fn is_discovery_due(&self) -> bool {
+        self.discovery_due_ms.load(Ordering::Relaxed) <= self.now_ms()
+    }
+
+    pub(super) fn never_discover(&self) {
+        self.discovery_due_ms.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// Replaces the reserve by the addresses that an answer names, with commas between them.
+    pub(super) fn discover(&self, addresses: &str) {
+        let due_ms = self.now_ms() + DISCOVERY_INTERVAL.as_millis() as u64;
+        self.discovery_due_ms.fetch_max(due_ms, Ordering::Relaxed);
+        let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let mut reserve = self.reserve();
+        let is_new = |address: &&str| nodes.iter().all(|node| node.address != *address);
+        let node_at = |address: &str| {
+            let known = reserve.iter().find(|node| node.address == address).cloned();
+            known.or_else(|| self.new_node(address).ok())
+        };
+        *reserve = addresses.split(',').filter(is_new).filter_map(node_at).collect();
+    }
+
+    /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, such a node of the reserve, or
+    /// else any node. Until one has answered, it is the first such node.
     pub(super) fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
         let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let has_left = self.has_left_cluster();
+        let nodes = if has_left { &nodes[..self.given] } else { &nodes[..] };
         let turn = if self.binding().is_settled() { self.turn.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let in_turn = || (0..nodes.len()).map(|step| &nodes[(turn + step) % nodes.len()]);
         let other = |node: &&Arc<Node>| avoid.is_none_or(|avoid| !Arc::ptr_eq(node, avoid));
-        let chosen = in_turn().find(|node| other(node) && !self.is_down(node));
-        let chosen = chosen.or_else(|| in_turn().find(other)).or_else(|| in_turn().next());
-        chosen.expect("a pool has at least one node").clone()
+        let is_good = |node: &&Arc<Node>| other(node) && !self.is_down(node);
+        let good = in_turn().find(is_good).cloned();
+        let good = good.or_else(|| self.reserve().iter().filter(|_| !has_left).find(is_good).cloned());
+        let chosen = good.or_else(|| in_turn().find(other).or_else(|| in_turn().next()).cloned());
+        chosen.expect("a pool has at least one node")
     }
 
     /// Whether the node is skipped at the moment.
@@ -224,8 +273,21 @@ impl Pool {
         self.binding().cluster().cloned()
     }
 
+    /// Whether only the given nodes may be called; see [`Binding::has_left`].
+    pub(super) fn has_left_cluster(&self) -> bool {
+        self.binding().has_left()
+    }
+
+    /// How many nodes are known, with the reserve.
+    pub(super) fn node_count(&self) -> usize {
+        self.addresses().len() + self.reserve().len()
+    }
+
     /// Notes the cluster that a node's answer names. Errors: it is another one; says so to people.
     pub(super) fn admit(&self, node: &Node, named: Option<&str>) -> Result<(), String> {
+        if self.has_left_cluster() && !self.addresses()[..self.given].contains(&node.address) {
+            return Err(format!("{} was named by a cluster that this client has left", node.address));
+        }
         let admitted = self.binding().admit(&node.address, named);
         admitted.inspect_err(|_| {
             let nodes = self.nodes.lock().expect("nothing panics while holding it");
@@ -293,6 +355,32 @@ mod tests {
         for bad in [vec![], vec!["ftp://a:1"], vec!["http://a:1/path"], vec![""], vec!["a"], vec!["a:b"]] {
             assert_eq!(pool(&bad).err().map(|error| error.kind()), Some(Kind::Invalid), "{bad:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_nodes_that_the_cluster_names_are_used_only_if_no_other_is_left() {
+        let pool = pool(&["a:1"]).expect("good endpoints");
+        assert!(pool.is_discovery_due());
+        pool.discover("b:2,c:3,a:1");
+        assert!(!pool.is_discovery_due());
+        for expected in ["a:1", "b:2", "c:3", "a:1"] {
+            let node = pool.any(None);
+            assert_eq!(node.address, expected);
+            pool.was_silent(&node);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_given_address_can_name_the_next_cluster() {
+        let pool = pool(&["a:1"]).expect("good endpoints");
+        let given = pool.any(None);
+        pool.admit(&given, Some("first")).expect("it has no cluster yet");
+        pool.discover("b:2");
+        let named = pool.any(Some(&given));
+        pool.admit(&given, Some("second")).expect_err("that is another cluster");
+        assert_eq!(pool.any(Some(&given)).address, "a:1");
+        pool.admit(&named, Some("third")).expect_err("the first cluster has named that address");
+        pool.admit(&given, Some("second")).expect("it has left the first cluster");
     }
 
     #[tokio::test(start_paused = true)]

@@ -94,6 +94,7 @@ impl Transaction {
     /// deleted table cannot be acknowledged in transactions (`Error::is_not_found`), only as usual.
     pub fn acknowledge(mut self, batch: &ConsumedBatch) -> Self {
         match &batch.acknowledgement {
+            Some(acknowledgement) if self.acknowledgements.contains(acknowledgement) => {}
             Some(acknowledgement) => self.acknowledgements.push(acknowledgement.clone()),
             // A batch without records needs none.
             None if batch.records.is_empty() && batch.copied.is_empty() => {}
