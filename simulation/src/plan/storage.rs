@@ -35,6 +35,11 @@ impl Plan {
             });
         }
         self.faults.sort_by_key(|fault| fault.at_ms);
+        // As in `with_archive`: a full disk leaves a gap in the archive, which costs a long stream its older records.
+        let fills_disk = self.fills_disk();
+        if let Some(archive) = self.archive.as_mut().filter(|_| fills_disk) {
+            archive.local_retention_ms = None;
+        }
         self
     }
 
