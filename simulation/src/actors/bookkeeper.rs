@@ -1,10 +1,13 @@
 //! A bookkeeper of a bank: counts its receipts in a ledger, each exactly once. It is a member of a consumer, and the
 //! transactions that count records also acknowledge them. It disappears again and again, also in the middle of that.
+//!
+//! In half of its sessions it calls `consume`. In the others it calls `process`, with a handler that fails at random.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use watertable_client::{
-    Client, Consumed, ConsumedBatch, ConsumerStart, Error, EventName, Expression, OpenConsumer, Scan,
+    Client, Consumed, ConsumedBatch, ConsumerStart, Error, EventName, Expression, OpenConsumer, ProcessError,
+    Scan, Transaction,
 };
 use watertable_core::model::{AttributeValue, Item, TableName};
 
@@ -35,7 +38,7 @@ impl Bookkeeper {
         }
     }
 
-    async fn take_part(&mut self) -> Result<(), Error> {
+    async fn take_part(&mut self) -> Result<(), ProcessError> {
         let open = OpenConsumer {
             table_name: self.table.to_string(),
             name: "bookkeeping".to_owned(),
@@ -44,6 +47,36 @@ impl Bookkeeper {
             transactions: true,
             ..OpenConsumer::default()
         };
+        if self.random.percent(50) { self.process(open).await } else { Ok(self.consume(open).await?) }
+    }
+
+    async fn process(&mut self, open: OpenConsumer) -> Result<(), ProcessError> {
+        let workers = self.random.between(1, 3) as usize;
+        let session = Duration::from_millis(self.random.between(500, 8_000));
+        let mut random = Random::new(self.random.next(), "handler");
+        let this = &*self;
+        let handler = |batch: Arc<ConsumedBatch>| {
+            let luck = random.below(100);
+            async move {
+                if batch.gap {
+                    this.shared.history(|history| history.uncounted.insert(this.bank));
+                }
+                match luck {
+                    0..10 => Err("the handler fails".into()),
+                    // To the loop, this is what a commit with an unknown outcome looks like.
+                    10..15 => {
+                        this.entry(&batch).acknowledge(&batch).commit().await?;
+                        Err("the handler fails after its commit".into())
+                    }
+                    _ => Ok((receipts_in(&batch) > 0).then(|| this.entry(&batch))),
+                }
+            }
+        };
+        let running = this.client.process(open).workers(workers).skip_gaps().run(handler);
+        tokio::time::timeout(session, running).await.unwrap_or(Ok(()))
+    }
+
+    async fn consume(&mut self, open: OpenConsumer) -> Result<(), Error> {
         let mut consumption = self.client.consume(open).await?;
         for _ in 0..self.random.between(3, 60) {
             let Ok(told) = tokio::time::timeout(IDLE, consumption.next()).await else { continue };
@@ -65,22 +98,29 @@ impl Bookkeeper {
         if batch.records.is_empty() {
             return Ok(());
         }
-        let is_receipt =
-            |keys: &Item| matches!(keys.get("id"), Some(AttributeValue::S(id)) if id.starts_with("receipt"));
-        let new =
-            batch.records.iter().filter(|it| it.event_name == EventName::Insert && is_receipt(&it.keys));
-        let more =
-            Expression::new("ADD n :more").value(":more", AttributeValue::N((new.count() as u64).into()));
-        let page = [(name("id"), AttributeValue::S(batch.shard_id.clone()))].into_iter().collect();
         loop {
-            let entry = self.client.transaction().update(&self.ledger, &page, more.clone(), None);
-            match entry.acknowledge(batch).commit().await {
+            match self.entry(batch).acknowledge(batch).commit().await {
                 // The outcome may be unknown, but the acknowledgement is accepted only once.
                 Err(error) if !matches!(error, Error::Rejected(_)) && self.random.percent(70) => {}
                 ended => return ended,
             }
         }
     }
+
+    /// The transaction that adds a batch's receipts to the ledger.
+    fn entry(&self, batch: &ConsumedBatch) -> Transaction {
+        let more =
+            Expression::new("ADD n :more").value(":more", AttributeValue::N(receipts_in(batch).into()));
+        let page = [(name("id"), AttributeValue::S(batch.shard_id.clone()))].into_iter().collect();
+        self.client.transaction().update(&self.ledger, &page, more, None)
+    }
+}
+
+fn receipts_in(batch: &ConsumedBatch) -> u64 {
+    let is_receipt =
+        |keys: &Item| matches!(keys.get("id"), Some(AttributeValue::S(id)) if id.starts_with("receipt"));
+    let inserted = batch.records.iter().filter(|record| record.event_name == EventName::Insert);
+    inserted.filter(|record| is_receipt(&record.keys)).count() as u64
 }
 
 /// How many receipts are in the ledger; `None` if it cannot be read at the moment.

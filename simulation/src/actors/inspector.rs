@@ -86,7 +86,11 @@ impl Inspector {
     pub fn new(shared: &Shared, node: usize, seed: u64) -> Self {
         let options = Options { seed: Some(seed), deadline: ASKED, ..Options::default() };
         let client = Client::connect_over(Arc::new(Network), vec![address(node)], options);
-        Self { shared: shared.clone(), node, client: client.expect("the address is good") }
+        Self {
+            shared: shared.clone(),
+            node,
+            client: client.expect("the address is good").without_discovery(),
+        }
     }
 
     /// The findings, unless the node says that all is well or does not respond.

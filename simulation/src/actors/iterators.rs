@@ -55,7 +55,7 @@ impl Iterators {
             Self::Grpc(_) => {
                 let options = Options { seed: Some(seed), ..Options::default() };
                 let client = Client::connect_over(Arc::new(Network), vec![address(node)], options);
-                Self::Grpc(client.expect("the address is good"))
+                Self::Grpc(client.expect("the address is good").without_discovery())
             }
             Self::DynamoDb { sdk, .. } => {
                 let sdk = Sdk { random: Random::new(seed, "iterators"), connection: None, ..*sdk };

@@ -1,9 +1,13 @@
-//! A member of a consumer: it joins and leaves, acknowledges late or not at all, and joins again.
+//! A member of a consumer: it joins and leaves, and joins again. In half of its sessions it calls `consume`, and acknowledges late
+//! or not at all. In the others it calls `process`, with a handler that fails at random.
 
-use std::{convert::Infallible, pin::pin, time::Duration};
+use std::{cell::Cell, convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use futures::future::{Either, select};
-use watertable_client::{Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer};
+use tokio::sync::oneshot;
+use watertable_client::{
+    Client, Consumed, ConsumedBatch, ConsumerStart, Consumption, Error, OpenConsumer, ProcessError,
+};
 use watertable_wire::rpc::wire::v1::consumer_shard::Phase;
 
 use super::{
@@ -12,11 +16,16 @@ use super::{
 };
 use crate::{
     actors::stage::{Stage, now, table_name},
+    entropy::Random,
     history::{Key, LagReport, Loss, Micros, Notice, Receipt, Received, Receiver},
 };
 
 /// While it takes part, a member asks for its consumer's positions so many times in a retention.
 const LOOKS_PER_RETENTION: u64 = 4;
+/// How long a member waits for a batch before it looks whether the run has moved on.
+const LOOK: Duration = Duration::from_millis(500);
+/// How many calls of a handler fail while there are faults.
+const FAILURE_PERCENT: u64 = 20;
 
 /// How a member behaves: see `Role::Member`.
 #[derive(Clone, Copy)]
@@ -108,7 +117,7 @@ async fn take_part(
     name: &str,
     receiver: usize,
     Habits { credit, pace_ms, .. }: Habits,
-) -> Result<(), Error> {
+) -> Result<(), ProcessError> {
     let open = OpenConsumer {
         table_name: table_name(cast.table).to_string(),
         name: name.to_owned(),
@@ -116,6 +125,68 @@ async fn take_part(
         credit,
         ..OpenConsumer::default()
     };
+    // Only `consume` tells whether it has created the consumer.
+    let exists = cast.shared.history(|history| history.receivers[receiver].created.is_some());
+    if exists && cast.random.percent(50) {
+        return process(cast, client, open, receiver, pace_ms).await;
+    }
+    Ok(read(cast, client, open, receiver, pace_ms).await?)
+}
+
+/// Takes part by `process`.
+async fn process(
+    cast: &mut Cast,
+    client: &Client,
+    open: OpenConsumer,
+    receiver: usize,
+    pace_ms: u64,
+) -> Result<(), ProcessError> {
+    let name = open.name.clone();
+    let workers = cast.random.between(1, 3) as usize;
+    let batches_left = Cell::new(cast.random.between(3, 100));
+    let stops_cleanly = cast.random.percent(50);
+    let mut random = Random::new(cast.random.next(), "handler");
+    let cast = &*cast;
+    let begun = now();
+    let handler = |batch: Arc<ConsumedBatch>| {
+        batches_left.set(batches_left.get().saturating_sub(1));
+        let fails = cast.goes_on() && random.percent(FAILURE_PERCENT);
+        let mut worker = Cast::aside(&cast.shared, random.next(), "handler");
+        note(cast, receiver, begun, &batch, !fails);
+        async move {
+            if worker.goes_on() {
+                worker.pause(pace_ms).await;
+            }
+            if fails { Err("the handler fails".into()) } else { Ok(()) }
+        }
+    };
+    let (stop, stopped) = oneshot::channel::<()>();
+    let mut running = pin!(client.process(open).workers(workers).skip_gaps().stop_on(stopped).run(handler));
+    loop {
+        if let Ok(ended) = tokio::time::timeout(LOOK, &mut running).await {
+            return ended;
+        }
+        match cast.shared.stage() {
+            Stage::Acting if batches_left.get() == 0 => break,
+            // If its stream has disappeared, no batch tells of the loss.
+            Stage::Judging => ask_for_lag(cast, client, &name, receiver).await,
+            Stage::Judged => return Ok(()),
+            _ => {}
+        }
+    }
+    drop(stop);
+    if stops_cleanly { running.await } else { Ok(()) }
+}
+
+/// Takes part by `consume`.
+async fn read(
+    cast: &mut Cast,
+    client: &Client,
+    open: OpenConsumer,
+    receiver: usize,
+    pace_ms: u64,
+) -> Result<(), Error> {
+    let name = &open.name.clone();
     let begun = now();
     let mut consumption = client.consume(open).await?;
     let mut rounds_left = cast.random.between(3, 100);
@@ -127,8 +198,7 @@ async fn take_part(
                 return Ok(());
             }
         }
-        let look = Duration::from_millis(500);
-        let Ok(told) = tokio::time::timeout(look, consumption.next()).await else {
+        let Ok(told) = tokio::time::timeout(LOOK, consumption.next()).await else {
             if cast.shared.stage() == Stage::Judged {
                 return Ok(());
             }
@@ -149,7 +219,7 @@ async fn take_part(
             }
             Some(Consumed::Assigned(_) | Consumed::Revoked(_)) => {}
             Some(Consumed::Batch(batch)) => {
-                note(cast, receiver, begun, &batch);
+                note(cast, receiver, begun, &batch, true);
                 if cast.goes_on() {
                     cast.pause(pace_ms).await;
                 }
@@ -166,8 +236,8 @@ async fn leave(cast: &mut Cast, consumption: Consumption) {
     }
 }
 
-/// Notes a batch of a call that began at a time.
-fn note(cast: &Cast, receiver: usize, asked: Micros, batch: &ConsumedBatch) {
+/// Notes a batch of a call that began at a time. Unless it `is_done`, its records are still owed to the consumer.
+fn note(cast: &Cast, receiver: usize, asked: Micros, batch: &ConsumedBatch, is_done: bool) {
     let shard = shard_name(cast.table, &batch.shard_id);
     let arn = shard.arn.clone();
     if batch.gap {
@@ -184,9 +254,9 @@ fn note(cast: &Cast, receiver: usize, asked: Micros, batch: &ConsumedBatch) {
     if records.is_empty() {
         return;
     }
-    let done = records.len();
-    let (first, last) = (&records[0].number, &records[done - 1].number);
-    tracing::debug!(member = cast.number, shard = batch.shard_id, %first, %last, "records came");
+    let done = if is_done { records.len() } else { 0 };
+    let (first, last) = (&records[0].number, &records[records.len() - 1].number);
+    tracing::debug!(member = cast.number, shard = batch.shard_id, %first, %last, is_done, "records came");
     let receipt = Receipt { at, ended: at, records, done, batch: None };
     cast.shared.history(|history| history.receivers[receiver].receipts.push(receipt));
 }

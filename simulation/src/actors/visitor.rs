@@ -36,7 +36,7 @@ pub async fn visit(cast: Cast, pace_ms: u64) {
         let node = cast.random.below(cast.shared.plan().nodes as u64) as usize;
         let options = Options { seed: Some(cast.random.next()), deadline: ATTEMPT, ..Options::default() };
         let client = Client::connect_over(Arc::new(Network), vec![address(node)], options);
-        let client = client.expect("the address is good");
+        let client = client.expect("the address is good").without_discovery();
         let visit = Visit { shared: cast.shared.clone(), partition, node, client, begun: elapsed() };
         if visit.write(cast, key).await {
             visit.read(key).await;

@@ -4,7 +4,7 @@
 //! From AWS, "How Lambda processes records from stream and queue-based event sources": a failed batch holds up its keys
 //! until it succeeds or is given up. A given-up record is done with once it has reached the trigger's on-failure
 //! target. A consumer's record is done with when it arrives: it comes again unless it is acknowledged, and what has not
-//! arrived cannot be acknowledged.
+//! arrived cannot be acknowledged. A record whose handler fails is not done with.
 //!
 //! A receiver is owed the streams that were on when it certainly existed, and later ones. In earlier streams only the
 //! order is judged, from the first delivered record on.
