@@ -24,8 +24,8 @@ _ATTEMPT_SECONDS, _PATIENCE_SECONDS, _PAUSE_SECONDS = 5, 30, 0.2
 _CREDIT = 1000
 _PASSING = {"UNAVAILABLE", "ABORTED", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"}
 _OPTIONS = [
-    ("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 5000), ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.max_reconnect_backoff_ms", 1000), ("grpc.max_receive_message_length", 32 << 20),
+    ("grpc.keepalive_time_ms", 5000), ("grpc.keepalive_timeout_ms", 5000), ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.http2.ping_timeout_ms", 5000), ("grpc.max_reconnect_backoff_ms", 1000), ("grpc.max_receive_message_length", 32 << 20),
 ]
 
 

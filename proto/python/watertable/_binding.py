@@ -28,15 +28,22 @@ class Binding:
         self._strangers: set[str] = set()
         self._lock = threading.Lock()
 
+    @property
+    def has_left(self) -> bool:
+        """Whether the client has left its cluster, and has no other yet. Only a given address may then name one."""
+        return self.cluster is None and bool(self._strangers)
+
     def admits(self, address: str, named: str) -> bool:
         """Takes note of an answer. Returns whether it is of this cluster."""
         with self._lock:
+            if self.has_left and address not in self._addresses:
+                return False
             if self.cluster is None or f"{named}.".startswith(f"{self.cluster}."):
                 self.cluster = named
                 self._strangers.clear()
                 return True
             self._strangers.add(address)
-            if self._strangers == self._addresses:
+            if self._strangers >= self._addresses:
                 self.cluster = None
             return False
 

@@ -3,7 +3,7 @@
 Numbers are read as Decimal, which keeps all their digits."""
 
 from ._blocking import Batch, Changes, Client, Consumer, Table
-from ._records import Change, Index, Item, TableInfo
+from ._records import Change, Index, Item, Page, TableInfo
 from ._transaction import Transaction
 from .errors import Cancelled, ConditionFailed, Error, Gap, NotFound, Rejected, Unavailable, Unknown
 
@@ -20,6 +20,7 @@ __all__ = [
     "Index",
     "Item",
     "NotFound",
+    "Page",
     "Rejected",
     "Table",
     "TableInfo",

@@ -5,8 +5,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from . import _transport, aio
-from ._readers import Batch
+from ._consumer import Batch
 from ._records import Change
+from ._workers import run_blocking
 
 __all__ = ["Batch", "Changes", "Client", "Consumer", "Table"]
 
@@ -15,18 +16,9 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 
-def _run(awaitable: Awaitable[T]) -> T:
-    try:
-        next(awaitable.__await__())
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    raise AssertionError("a blocking call was suspended")
-
-
 def _next(values: AsyncIterator[T]) -> T:
     try:
-        return _run(anext(values))
+        return run_blocking(anext(values))
     except StopAsyncIteration:
         raise StopIteration from None
 
@@ -44,7 +36,7 @@ def _method(method: Callable[Concatenate[Any, P], T], convert: Callable[[T], U])
 
 
 def _blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-    return _method(method, _run)
+    return _method(method, run_blocking)
 
 
 def _iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Iterator[T]]:
@@ -54,7 +46,7 @@ def _iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Calla
 def _wrapping(
     method: Callable[Concatenate[Any, P], Awaitable[T]], wrap: Callable[[T], U]
 ) -> Callable[Concatenate[Any, P], U]:
-    return _method(method, lambda awaitable: wrap(_run(awaitable)))
+    return _method(method, lambda awaitable: wrap(run_blocking(awaitable)))
 
 
 class Changes:
@@ -74,6 +66,7 @@ class Changes:
     def __next__(self) -> Change:
         return _next(self._inner)
 
+    next = _blocking(aio.Changes.next)
     events = _iterating(aio.Changes.events)
 
     def close(self) -> None:
@@ -98,6 +91,7 @@ class Consumer:
     def __next__(self) -> Batch:
         return _next(self._inner)
 
+    next = _blocking(aio.Consumer.next)
     close = _blocking(aio.Consumer.close)
 
     def __enter__(self) -> "Consumer":
@@ -124,9 +118,12 @@ class Table:
     get = _blocking(aio.Table.get)
     query = _iterating(aio.Table.query)
     scan = _iterating(aio.Table.scan)
+    query_page = _blocking(aio.Table.query_page)
+    scan_page = _blocking(aio.Table.scan_page)
     batch_write = _blocking(aio.Table.batch_write)
     batch_get = _blocking(aio.Table.batch_get)
     changes = _wrapping(aio.Table.changes, Changes)
+    process = _blocking(aio.Table.process)
     consume = _wrapping(aio.Table.consume, Consumer)
     delete_consumer = _blocking(aio.Table.delete_consumer)
 
@@ -140,7 +137,7 @@ class Client:
 
     def __init__(
         self,
-        addresses: str | Sequence[str] = "127.0.0.1:8000",
+        addresses: str | Sequence[str] | None = None,
         *,
         access_key: str | None = None,
         ca: bytes | None = None,

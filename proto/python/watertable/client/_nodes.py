@@ -14,13 +14,17 @@ from google.protobuf.message import Message
 from .._binding import Binding
 from ..v1 import tables_pb2 as tables
 from . import errors
+from ._addresses import Addresses
 from ._retry import Failure, Intent, pause_seconds
 from ._routing import Routes
-from ._transport import Reply, Stream, Transport
+from ._streams import Reply, Stream
+from ._transport import Transport
 
 R = TypeVar("R", bound=Message)
 
 _CLUSTER = "watertable-cluster"
+_NODES = "watertable-nodes"
+_HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 _ATTEMPT_SECONDS = 5
 # A node remembers an idempotency key for three minutes.
 _TIMEOUT_SECONDS_MAX = 150
@@ -51,25 +55,70 @@ class Nodes:
         if access_key and ":" not in access_key:
             raise ValueError("an access key is ID:SECRET")
         self.timeout, self.transport = timeout, transport
-        self._addresses, self._access_key, self._turn = addresses, access_key, 0
+        self._addresses = Addresses(addresses)
+        self._access_key = access_key
         self._binding = Binding(set(addresses))
         self._routes: dict[str, Routes] = {}
         self._reached: set[str] = set()
         self._avoided_until: dict[str, float] = {}
         self._has_connected = False
+        self.is_closed = False
+        # The loops that need the connections until they have stopped.
+        self._holders: set[object] = set()
+
+    async def close(self) -> None:
+        """It does not wait for holders, because a signal handler may call it on a holder's thread."""
+        self.is_closed = True
+        if not self._holders:
+            await self.transport.close()
+
+    def hold(self, holder: object) -> None:
+        self._holders.add(holder)
+
+    async def release(self, holder: object) -> None:
+        self._holders.discard(holder)
+        if self.is_closed:
+            await self.close()
+
+    async def choose(self) -> str:
+        """The address of the node in use."""
+        address = self._addresses.current
+        # Any cluster may listen at an address that the former cluster has named.
+        only_seeds = self._binding.has_left
+        if address is None or (only_seeds and address not in self._addresses.seeds):
+            address = self._addresses.rotate(only_seeds)
+            # A write to an address that is out of reach would time out, and so become unknown.
+            if address not in self._addresses.seeds and not await self._answers(address):
+                address = self._addresses.rotate(only_seeds=True)
+            self._addresses.current = address
+        return address
 
     @property
-    def address(self) -> str:
-        """That of the node in use."""
-        return self._addresses[self._turn % len(self._addresses)]
+    def address_count(self) -> int:
+        return len(self._addresses)
+
+    def leave(self, address: str) -> None:
+        """Has the next call choose another node, if this is the one in use."""
+        if address == self._addresses.current:
+            self._addresses.current = None
+
+    async def _answers(self, address: str) -> bool:
+        metadata = self._metadata(address, _HEALTH_CHECK)
+        reply = await self.transport.call(address, _HEALTH_CHECK, b"", metadata, _PROBE_SECONDS)
+        return self.judge(address, reply) is None
 
     def _metadata(self, address: str, path: str) -> list[tuple[str, str]]:
         signed = _signature(self._access_key, address, path, int(time.time())) if self._access_key else ()
-        return [*signed, *([(_CLUSTER, self._binding.cluster)] if self._binding.cluster else [])]
+        metadata = [*signed]
+        if cluster := self._binding.cluster:
+            metadata.append((_CLUSTER, cluster))
+        if self._addresses.is_discovery_due:
+            metadata.append((_NODES, "?"))
+        return metadata
 
-    def open(self, address: str, method: str) -> Stream:
+    def open(self, address: str, method: str, reads_ahead: bool) -> Stream:
         path = f"/watertable.v1.{method}"
-        return self.transport.open(address, path, self._metadata(address, path))
+        return self.transport.open(address, path, self._metadata(address, path), reads_ahead)
 
     def judge(self, address: str, reply: Reply) -> Failure | None:
         """Takes note of a reply. Returns what is wrong with it."""
@@ -80,15 +129,17 @@ class Nodes:
         self._has_connected |= not (failure and failure.is_unsent)
         if failure is None:
             self._reached.add(address)
+            if (named := reply.metadata.get(_NODES)) and self._addresses.is_discovery_due:
+                self._addresses.discover(named.split(","))
         elif not failure.is_rejection and not failure.is_busy:
             self._reached.discard(address)
-            self._turn += address == self.address
+            self.leave(address)
         return failure
 
     async def pause(self, attempt: int, deadline: float) -> bool:
         """Waits before the next attempt. Returns False if there is to be none."""
         seconds = pause_seconds(attempt)
-        finds_nobody = not self._has_connected and attempt >= len(self._addresses) + 5
+        finds_nobody = not self._has_connected and attempt >= len(self._addresses.seeds) + 5
         if finds_nobody or time.monotonic() + seconds >= deadline:
             return False
         await self.transport.sleep(seconds)
@@ -107,19 +158,19 @@ class Nodes:
         request = tables.DescribeTableRequest(table_name=table).SerializeToString
         if routes.expires < time.monotonic():
             routes.expires = time.monotonic() + _ROUTES_SECONDS
-            answer = await self._attempt(self.address, "Tables/DescribeTable", request(), _PROBE_SECONDS)
+            answer = await self._attempt(await self.choose(), "Tables/DescribeTable", request(), _PROBE_SECONDS)
             if isinstance(answer, bytes):
                 described = tables.DescribeTableResponse.FromString(answer).table
                 partitions = sorted(described.partitions, key=lambda it: it.last_hash)
                 hashes, addresses = [it.last_hash for it in partitions], [it.leader_address for it in partitions]
                 routes = Routes(routes.expires, described.key_schema.partition_key.name, hashes, addresses)
                 self._routes[table] = routes
-        leader = routes.leader_of(item)
+        leader = None if self._binding.has_left else routes.leader_of(item)
         if leader and leader not in self._reached and self._avoided_until.get(leader, 0) < time.monotonic():
             self._avoided_until[leader] = time.monotonic() + _AVOIDED_SECONDS
             if isinstance(await self._attempt(leader, "Tables/DescribeTable", request(), _PROBE_SECONDS), bytes):
                 self._avoided_until.pop(leader, None)
-        return leader if leader and leader in self._reached else self.address
+        return leader if leader and leader in self._reached else await self.choose()
 
     async def call(
         self,
@@ -133,7 +184,7 @@ class Nodes:
         data, key = request.SerializeToString(), uuid.uuid4().hex
         deadline, is_in_doubt = time.monotonic() + self.timeout, False
         for attempt in itertools.count(1):
-            address = await self._leader(*item) if item and attempt == 1 else self.address
+            address = await self._leader(*item) if item and attempt == 1 else await self.choose()
             once = [("idempotency-key", key), ("attempt", str(attempt))] if intent is Intent.WRITE_ONCE else []
             # A write that is cut short would become unknown.
             seconds = self.timeout if intent is Intent.WRITE else min(_ATTEMPT_SECONDS, self.timeout)

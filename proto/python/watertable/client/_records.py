@@ -1,13 +1,18 @@
 """What the client takes and returns, and its conversion to messages."""
 
+import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any, Literal
 
+from google.protobuf.message import DecodeError
+
+from ..v1 import items_pb2 as items
 from ..v1 import streams_pb2 as streams
 from ..v1 import tables_pb2 as tables
 from ..values import decode, encode
+from . import errors
 
 Item = dict[str, Any]
 Attributes = Mapping[str, Any]
@@ -96,6 +101,34 @@ class TableInfo:
             indexes=[it.index.index_name for it in table.indexes],
             partitions=len(table.partitions),
         )
+
+
+@dataclass(frozen=True)
+class Page:
+    """With a filter, it may have fewer items than its limit, or none, although more pages follow."""
+
+    items: list[Item]
+    # Continues after this page; None: this is the last. It is safe in a URL. It encodes a key, and does not hide it.
+    cursor: str | None
+
+    @classmethod
+    def of(cls, response: Any) -> "Page":
+        cursor = None
+        if response.HasField("last_evaluated_key"):
+            cursor = base64.urlsafe_b64encode(response.last_evaluated_key.SerializeToString()).decode().rstrip("=")
+        return cls([decode(item) for item in response.items], cursor)
+
+
+def key_of_cursor(cursor: str) -> items.Item:
+    try:
+        key = items.Item.FromString(base64.b64decode(cursor + "=" * (-len(cursor) % 4), b"-_", validate=True))
+    except (ValueError, DecodeError):
+        key = items.Item()
+    if not key.attributes:
+        raise errors.Rejected(
+            "the cursor is not valid: pass that of the previous page unchanged", "ValidationException"
+        )
+    return key
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from . import errors
-from ._transport import Reply
+from ._streams import Reply
 
 _REJECTIONS = {
     "ALREADY_EXISTS",

@@ -11,15 +11,20 @@ from ..v1 import items_pb2 as items
 from ..v1 import tables_pb2 as tables
 from ..values import decode, encode
 from . import errors
+from ._changes import Changes
+from ._consumer import Consumer
+from ._member import Member, Start, opening
 from ._nodes import Nodes
-from ._readers import Changes, Consumer, Start, opening
+from ._process import ErrorHandler, Handler, Processor, Stop, Work, default_credit
 from ._records import (
     Attributes,
     Index,
     Item,
     Names,
+    Page,
     TableInfo,
     View,
+    key_of_cursor,
     millis_of,
     optional_item,
     placeholders,
@@ -151,6 +156,18 @@ class Table:
                 return
             request.exclusive_start_key.CopyFrom(page.last_evaluated_key)
 
+    def _reading(
+        self, filter: str | None, projection: str | None, index: str | None, consistent: bool | None
+    ) -> dict[str, Any]:
+        """What queries and scans have in common."""
+        return {
+            "table_name": self.name,
+            "filter_expression": filter,
+            "projection_expression": projection,
+            "index_name": index,
+            "consistent_read": index is None if consistent is None else consistent,
+        }
+
     def query(
         self,
         key_condition: str,
@@ -167,13 +184,9 @@ class Table:
     ) -> AsyncIterator[Item]:
         """All items that match, read page by page. An index is not read consistently by default."""
         request = items.QueryRequest(
-            table_name=self.name,
+            **self._reading(filter, projection, index, consistent),
             key_condition_expression=key_condition,
-            filter_expression=filter,
-            projection_expression=projection,
-            index_name=index,
             scan_index_forward=not descending,
-            consistent_read=index is None if consistent is None else consistent,
             exclusive_start_key=encode(dict(after)) if after else None,
             limit=page_size,
             **placeholders(values, names),
@@ -196,18 +209,64 @@ class Table:
         """Like `query`. `segment`: its number from 0, and how many there are."""
         number, count = segment or (None, None)
         request = items.ScanRequest(
-            table_name=self.name,
-            filter_expression=filter,
-            projection_expression=projection,
-            index_name=index,
+            **self._reading(filter, projection, index, consistent),
             segment=number,
             total_segments=count,
-            consistent_read=index is None if consistent is None else consistent,
             exclusive_start_key=encode(dict(after)) if after else None,
             limit=page_size,
             **placeholders(values, names),
         )
         return self._pages("Items/Scan", request, items.ScanResponse)
+
+    async def query_page(
+        self,
+        key_condition: str,
+        *,
+        values: Attributes,
+        limit: int | None = None,
+        cursor: str | None = None,
+        names: Names = None,
+        filter: str | None = None,
+        projection: str | None = None,
+        index: str | None = None,
+        descending: bool = False,
+        consistent: bool | None = None,
+    ) -> Page:
+        """One page of `query`: it reads up to `limit` items, after the page whose `cursor` is given."""
+        request = items.QueryRequest(
+            **self._reading(filter, projection, index, consistent),
+            key_condition_expression=key_condition,
+            scan_index_forward=not descending,
+            exclusive_start_key=key_of_cursor(cursor) if cursor else None,
+            limit=limit,
+            **placeholders(values, names),
+        )
+        return Page.of(await self._nodes.call("Items/Query", request, items.QueryResponse, Intent.READ))
+
+    async def scan_page(
+        self,
+        *,
+        limit: int | None = None,
+        cursor: str | None = None,
+        filter: str | None = None,
+        values: Attributes | None = None,
+        names: Names = None,
+        projection: str | None = None,
+        index: str | None = None,
+        segment: tuple[int, int] | None = None,
+        consistent: bool | None = None,
+    ) -> Page:
+        """One page of `scan`, like `query_page`."""
+        number, count = segment or (None, None)
+        request = items.ScanRequest(
+            **self._reading(filter, projection, index, consistent),
+            segment=number,
+            total_segments=count,
+            exclusive_start_key=key_of_cursor(cursor) if cursor else None,
+            limit=limit,
+            **placeholders(values, names),
+        )
+        return Page.of(await self._nodes.call("Items/Scan", request, items.ScanResponse, Intent.READ))
 
     async def batch_write(self, *, put: Iterable[Attributes] = (), delete: Iterable[Attributes] = ()) -> None:
         """Writes any number of different items. It is no transaction: Unknown says that some may be written."""
@@ -270,6 +329,51 @@ class Table:
             raise errors.Rejected(f"table {self.name} has no stream")
         return await Changes._begin(self._nodes, arn, start, millis_of(resolved))
 
+    async def process(
+        self,
+        name: str,
+        handler: Handler,
+        workers: int = 1,
+        until_idle: bool = False,
+        *,
+        on_error: ErrorHandler | None = None,
+        stop: Stop | None = None,
+        start: Start = "oldest",
+        position: str | None = None,
+        filters: Sequence[str | Item] = (),
+        projection: str = "",
+        names: Names = None,
+        credit: int | None = None,
+        transactions: bool = False,
+        positions: bool = False,
+        skip_gaps: bool = False,
+        resolved: timedelta | None = None,
+    ) -> None:
+        """Joins a consumer, and calls `handler(batch)` with this program's share of its changes.
+
+        A handler that returns acknowledges its batch. If it raises, the error is logged, and it gets the same changes
+        again after a growing pause. Later changes of that shard wait meanwhile.
+
+        `workers`: how many batches are handled at the same time, each of another shard.
+        `until_idle`: returns once all changes of the consumer are acknowledged, by any member.
+        `on_error(error, batch)`: returns "retry", "skip" to acknowledge the batch, or "stop" to raise the error here.
+        `stop`: an Event. Once it is set or the client is closed, running handlers finish, and this returns.
+        `credit`: the most changes in a batch; by default 1,000, and 99 with `transactions`.
+        `transactions`: the handler returns a Transaction, which is committed together with the acknowledgement.
+        `skip_gaps`: the handler gets a batch with `has_gap` after missed changes. Otherwise this raises Gap.
+
+        The other options are those of `consume`."""
+        request = opening(start, position, filters, projection, names)
+        request.table_name = self.name
+        request.name = name
+        request.delivery = consumers.CONSUMER_DELIVERY_SEQUENTIAL
+        request.until_idle = until_idle
+        request.credit = default_credit(transactions) if credit is None else credit
+        request.transactions = transactions
+        request.positions = positions
+        request.resolved_interval_millis = millis_of(resolved)
+        await Processor(self._nodes, request, skip_gaps, Work(handler, workers, on_error, stop)).run()
+
     async def consume(
         self,
         name: str,
@@ -285,16 +389,19 @@ class Table:
         skip_gaps: bool = False,
         resolved: timedelta | None = None,
     ) -> Consumer:
-        """Joins a consumer. `start` counts only for a new one; a `position` also moves one that has no members.
+        """Joins a consumer, for a program with a loop of its own. `process` is safer: it retries what has failed.
 
+        `start` counts only for a new consumer. A `position` also moves one that has no members, or, with `positions`,
+        replaces its members.
         `credit`: the most changes that are handed out and not acknowledged, and so the most in a batch.
         `resolved`: how often a batch has a resolved time."""
         request = opening(start, position, filters, projection, names)
         request.table_name, request.name, request.credit = self.name, name, credit
         request.transactions, request.positions = transactions, positions
         request.resolved_interval_millis = millis_of(resolved)
-        consumer = Consumer(self._nodes, request, skip_gaps)
-        await consumer._read()
+        request.delivery = consumers.CONSUMER_DELIVERY_PULL
+        consumer = Consumer(Member(self._nodes, request, skip_gaps))
+        await consumer._join()
         return consumer
 
     async def delete_consumer(self, name: str) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 from ..v1 import transactions_pb2 as transactions
 from ..values import encode
 from . import errors
+from ._consumer import Batch
 from ._nodes import Nodes
-from ._readers import Batch
 from ._records import Attributes, Item, Names, optional_item, placeholders
 from ._retry import Intent
 
@@ -107,6 +107,14 @@ async def commit(nodes: Nodes, transaction: Transaction) -> None:
         raise
     for batch in transaction._batches:
         batch._settle(is_committed=bool(batch._token))
+
+
+async def commit_acknowledging(nodes: Nodes, transaction: Transaction, batch: Batch) -> None:
+    """Commits a handler's transaction together with its batch. The handler's object stays as it is."""
+    whole = Transaction()
+    whole._request.CopyFrom(transaction._request)
+    whole._batches = list(transaction._batches)
+    await commit(nodes, whole if batch in whole._batches else whole.acknowledge(batch))
 
 
 async def read(nodes: Nodes, keys: Sequence[tuple[str, Attributes]]) -> list[Item | None]:

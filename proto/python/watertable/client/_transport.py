@@ -3,21 +3,24 @@
 All else is written once, as coroutines. Those of the blocking transport never suspend, so they need no event loop."""
 
 import asyncio
-import contextlib
-import queue
 import threading
 import time
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 import grpc
 
-Metadata = Sequence[tuple[str, str]]
+from ._streams import AsyncStream, BlockingStream, Metadata, Reply, Stream
+from ._workers import Tasks, Threads, Workers
 
 _OPTIONS = [
-    ("grpc.keepalive_time_ms", 10_000),
+    # A frozen node is left within 10 seconds. Which of the two timeouts counts depends on the version of gRPC.
+    ("grpc.keepalive_time_ms", 5000),
     ("grpc.keepalive_timeout_ms", 5000),
+    ("grpc.http2.ping_timeout_ms", 5000),
+    # Despite its name, this is how long an attempt to connect may take.
+    ("grpc.min_reconnect_backoff_ms", 5000),
+    # Otherwise a new client would inherit the connection of another, and with it that client's node.
+    ("grpc.use_local_subchannel_pool", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1000),
@@ -26,68 +29,16 @@ _OPTIONS = [
 ]
 
 
-@dataclass
-class Reply:
-    """A message, or the end of a call with its status."""
-
-    message: bytes | None
-    metadata: dict[str, Any]
-    code: str = "OK"
-    details: str = ""
-
-
-class Stream(Protocol):
-    async def receive(self) -> Reply: ...
-
-    def send(self, message: bytes | None) -> None:
-        """None ends the client's side."""
-
-    def cancel(self) -> None: ...
-
-
 class Transport(Protocol):
     async def call(self, address: str, path: str, request: bytes, metadata: Metadata, seconds: float) -> Reply: ...
 
-    def open(self, address: str, path: str, metadata: Metadata) -> Stream: ...
+    def open(self, address: str, path: str, metadata: Metadata, reads_ahead: bool) -> Stream: ...
 
     async def sleep(self, seconds: float) -> None: ...
 
-    async def drain(self, stream: Stream, seconds: float) -> None:
-        """Drops what a stream still brings, until it ends or the time is over."""
+    def workers(self, count: int) -> Workers: ...
 
     async def close(self) -> None: ...
-
-
-def _failure(error: Any) -> Reply:
-    metadata = dict([*(error.initial_metadata() or ()), *(error.trailing_metadata() or ())])
-    return Reply(None, metadata, error.code().name, error.details() or "")
-
-
-async def _read_to_end(stream: Stream) -> None:
-    while (await stream.receive()).message is not None:
-        pass
-
-
-class _BlockingStream:
-    def __init__(self, channel: grpc.Channel, path: str, metadata: Metadata) -> None:
-        self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
-        method: Any = channel.stream_stream(path)
-        self._call = method(iter(self._requests.get, None), metadata=metadata)
-
-    async def receive(self) -> Reply:
-        try:
-            return Reply(next(self._call, None), dict(self._call.initial_metadata() or ()))
-        except grpc.RpcError as error:
-            return _failure(error)
-
-    def send(self, message: bytes | None) -> None:
-        self._requests.put(message)
-
-    def cancel(self) -> None:
-        self._requests.put(None)
-        self._call.cancel()
-
-    __del__ = cancel
 
 
 class Blocking:
@@ -111,61 +62,21 @@ class Blocking:
         try:
             message, call = self._methods[address, path].with_call(request, seconds, metadata)
         except grpc.RpcError as error:
-            return _failure(error)
+            return Reply.of_error(error)
         return Reply(message, dict(call.initial_metadata()))
 
-    def open(self, address: str, path: str, metadata: Metadata) -> Stream:
-        return _BlockingStream(self._channel(address), path, metadata)
+    def open(self, address: str, path: str, metadata: Metadata, reads_ahead: bool) -> Stream:
+        return BlockingStream(self._channel(address), path, metadata, reads_ahead)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    async def drain(self, stream: Stream, seconds: float) -> None:
-        timer = threading.Timer(seconds, stream.cancel)
-        timer.start()
-        try:
-            await _read_to_end(stream)
-        finally:
-            timer.cancel()
+    def workers(self, count: int) -> Workers:
+        return Threads(count)
 
     async def close(self) -> None:
-        for channel in self._channels.values():
+        for channel in list(self._channels.values()):
             channel.close()
-
-
-class _AsyncStream:
-    def __init__(self, channel: grpc.aio.Channel, path: str, metadata: Metadata) -> None:
-        self._requests: asyncio.Queue[bytes | None] = asyncio.Queue()
-        method: Any = channel.stream_stream(path)
-        self._call = method(self._outgoing(self._requests), metadata=metadata)
-        self._reading: asyncio.Future[Reply] | None = None
-
-    @staticmethod
-    async def _outgoing(requests: asyncio.Queue[bytes | None]) -> AsyncIterator[bytes]:
-        while (message := await requests.get()) is not None:
-            yield message
-
-    async def _read(self) -> Reply:
-        try:
-            message = await self._call.read()
-            metadata = dict(iter(await self._call.initial_metadata()))
-        except grpc.RpcError as error:
-            return _failure(error)
-        return Reply(message if isinstance(message, bytes) else None, metadata)
-
-    async def receive(self) -> Reply:
-        # gRPC cancels the call with a task that reads it, as `asyncio.wait_for` would do.
-        self._reading = self._reading or asyncio.ensure_future(self._read())
-        reply = await asyncio.shield(self._reading)
-        self._reading = None
-        return reply
-
-    def send(self, message: bytes | None) -> None:
-        self._requests.put_nowait(message)
-
-    def cancel(self) -> None:
-        self._requests.put_nowait(None)
-        self._call.cancel()
 
 
 class Async:
@@ -186,18 +97,17 @@ class Async:
         try:
             return Reply(await call, dict(iter(await call.initial_metadata())))
         except grpc.RpcError as error:
-            return _failure(error)
+            return Reply.of_error(error)
 
-    def open(self, address: str, path: str, metadata: Metadata) -> Stream:
-        return _AsyncStream(self._channel(address), path, metadata)
+    def open(self, address: str, path: str, metadata: Metadata, reads_ahead: bool) -> Stream:
+        return AsyncStream(self._channel(address), path, metadata, reads_ahead)
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def drain(self, stream: Stream, seconds: float) -> None:
-        with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(_read_to_end(stream), seconds)
+    def workers(self, count: int) -> Workers:
+        return Tasks()
 
     async def close(self) -> None:
-        for channel in self._channels.values():
+        for channel in list(self._channels.values()):
             await channel.close(None)

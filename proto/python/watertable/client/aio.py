@@ -1,5 +1,6 @@
 """The client of Watertable for asyncio. Its errors and values are those of `watertable.client`."""
 
+import os
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
@@ -7,8 +8,9 @@ import grpc
 
 from ..v1 import tables_pb2 as tables
 from . import _transaction, _transport
+from ._changes import Changes
+from ._consumer import Batch, Consumer
 from ._nodes import Nodes
-from ._readers import Batch, Changes, Consumer
 from ._records import Attributes, Index, Item, View, key_attribute, stream_specification
 from ._retry import Intent
 from ._table import Table
@@ -18,7 +20,9 @@ __all__ = ["Batch", "Changes", "Client", "Consumer", "Table", "Transaction"]
 
 
 class Client:
-    """A cluster, by the addresses of some nodes: "host:port", or URLs.
+    """A cluster, by the addresses of some nodes: "host:port", or URLs. One is enough: the client learns the others.
+
+    The default is 127.0.0.1:8000, or in a test the node of the pytest plugin.
 
     `access_key` is "ID:SECRET". It uses TLS with "https://", or with `ca`, the authorities in PEM. A call is repeated
     for `timeout` seconds, and a write counts once."""
@@ -27,12 +31,14 @@ class Client:
 
     def __init__(
         self,
-        addresses: str | Sequence[str] = "127.0.0.1:8000",
+        addresses: str | Sequence[str] | None = None,
         *,
         access_key: str | None = None,
         ca: bytes | None = None,
         timeout: float = 30,
     ) -> None:
+        if addresses is None:
+            addresses = os.environ.get("WATERTABLE_TEST_ENDPOINT", "127.0.0.1:8000")
         urls = [it.strip() for it in (addresses.split(",") if isinstance(addresses, str) else addresses)]
         is_secure = bool(ca) or any(url.startswith("https://") for url in urls)
         transport = type(self)._connect(grpc.ssl_channel_credentials(ca) if is_secure else None)
@@ -92,7 +98,8 @@ class Client:
         return await _transaction.read(self._nodes, keys)
 
     async def close(self) -> None:
-        await self._nodes.transport.close()
+        """Also ends the client's readers. Loops of `process` first finish their running handlers."""
+        await self._nodes.close()
 
     async def __aenter__(self) -> "Client":
         return self
