@@ -7,25 +7,32 @@ export const HEADER = "watertable-cluster";
 /** A client's cluster. It follows a recovery, and is left only when all addresses have answered for other clusters. */
 export class Binding {
     #cluster: string | undefined;
-    readonly #addresses: number;
+    readonly #addresses: string[];
     readonly #strangers = new Set<string>();
 
     constructor(addresses: string[]) {
-        this.#addresses = new Set(addresses).size;
+        this.#addresses = addresses;
     }
 
     get cluster(): string | undefined {
         return this.#cluster;
     }
 
+    /** Whether the client has left its cluster, and has no other yet. Only a given address may then name one. */
+    get hasLeft(): boolean {
+        return this.#cluster === undefined && this.#strangers.size > 0;
+    }
+
     /** Takes note of an answer. Returns whether it is of this cluster. */
     admits(address: string, named: string): boolean {
+        if (this.hasLeft && !this.#addresses.includes(address)) return false;
         if (this.#cluster === undefined || `${named}.`.startsWith(`${this.#cluster}.`)) {
             this.#cluster = named;
             this.#strangers.clear();
             return true;
         }
-        if (this.#strangers.add(address).size === this.#addresses) this.#cluster = undefined;
+        this.#strangers.add(address);
+        if (this.#addresses.every((given) => this.#strangers.has(given))) this.#cluster = undefined;
         return false;
     }
 

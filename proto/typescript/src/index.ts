@@ -21,7 +21,7 @@ const CREDIT = 1000;
 const READ = { mayWrite: false };
 const { UNAVAILABLE, ABORTED, CANCELLED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED } = grpc.Status;
 const OPTIONS = {
-  "grpc.keepalive_time_ms": 10_000, "grpc.keepalive_timeout_ms": 5000, "grpc.max_reconnect_backoff_ms": 1000,
+  "grpc.keepalive_time_ms": 5000, "grpc.keepalive_timeout_ms": 5000, "grpc.max_reconnect_backoff_ms": 1000,
   "grpc.max_receive_message_length": 32 << 20,
 };
 

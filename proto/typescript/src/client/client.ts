@@ -5,7 +5,7 @@ import { type ClientOptions, Nodes } from "./nodes.js";
 import { type Index, indexMessage, keyAttribute, streamSpecification, type View } from "./records.js";
 import { Table } from "./table.js";
 import { commit, read, type Transaction } from "./transaction.js";
-import type { Item } from "./values.js";
+import type { Attributes, Item } from "./values.js";
 
 const tables = TablesDefinition.methods;
 
@@ -23,21 +23,27 @@ export interface NewTable {
 export class Client {
     readonly #nodes: Nodes;
 
-    /** `addresses`: those of some nodes, as "host:port" or URLs. */
-    constructor(addresses: string | string[] = "127.0.0.1:8000", options: ClientOptions = {}) {
+    /**
+     * `addresses`: those of some nodes, as "host:port" or URLs. One is enough: the client learns the others.
+     * The default is 127.0.0.1:8000, or in a test the node of `useNode`.
+     */
+    constructor(
+        addresses: string | string[] = process.env.WATERTABLE_TEST_ENDPOINT ?? "127.0.0.1:8000",
+        options: ClientOptions = {},
+    ) {
         this.#nodes = new Nodes(typeof addresses === "string" ? addresses.split(",") : addresses, options);
     }
 
-    /** Makes no call. */
-    table(name: string): Table {
-        return new Table(this.#nodes, name);
+    /** Makes no call. `T` is the type of the table's items; nothing checks that at run time. */
+    table<T = Item>(name: string): Table<T> {
+        return new Table<T>(this.#nodes, name);
     }
 
     /** Returns when it can be used. */
-    async createTable(
+    async createTable<T = Item>(
         tableName: string,
         { key, sort, stream, indexes, partitions, retentionMillis = 0 }: NewTable,
-    ): Promise<Table> {
+    ): Promise<Table<T>> {
         const request = {
             tableName,
             keySchema: { partitionKey: keyAttribute(key), sortKey: sort ? keyAttribute(sort) : undefined },
@@ -47,7 +53,7 @@ export class Client {
             retentionMs: BigInt(retentionMillis),
         };
         await this.#nodes.call("Tables", tables.createTable, request, "write");
-        const table = this.table(tableName);
+        const table = this.table<T>(tableName);
         await table.awaitActive();
         return table;
     }
@@ -78,10 +84,11 @@ export class Client {
     }
 
     /** Reads up to 100 items as of one moment, each by its table and its key. */
-    transactGet(keys: [string, Item][]): Promise<(Item | undefined)[]> {
+    transactGet(keys: [string, Attributes][]): Promise<(Item | undefined)[]> {
         return read(this.#nodes, keys);
     }
 
+    /** Loops of `process` first finish their running handlers. */
     close(): void {
         this.#nodes.close();
     }

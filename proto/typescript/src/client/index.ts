@@ -1,6 +1,8 @@
 // The client of Watertable.
 
+export type { Changes } from "./changes.js";
 export { Client, type NewTable } from "./client.js";
+export type { Batch, Consumer } from "./consumer.js";
 export {
     Cancelled,
     ConditionFailed,
@@ -11,9 +13,12 @@ export {
     Unknown,
     WatertableError,
 } from "./errors.js";
+export type { NextOptions } from "./link.js";
+export type { ConsumerOptions } from "./member.js";
 export type { ClientOptions } from "./nodes.js";
-export type { Batch, Changes, Consumer, ConsumerOptions } from "./readers.js";
+export type { Page, PageRequest } from "./pages.js";
+export type { Decision, Handler, ProcessOptions } from "./process.js";
 export type { Change, Expressions, Index, TableInfo, View } from "./records.js";
-export type { QueryOptions, ReadOptions, ScanOptions, Table } from "./table.js";
+export type { QueryOptions, ReadOptions, ScanOptions, Table, WriteOptions } from "./table.js";
 export { Transaction } from "./transaction.js";
 export { Decimal, type Item, type Value } from "./values.js";

@@ -7,6 +7,8 @@ import * as grpc from "@grpc/grpc-js";
 import { Binding, HEADER } from "../binding.js";
 import type { Item } from "../watertable/v1/items.js";
 import { DescribeTableRequest, DescribeTableResponse } from "../watertable/v1/tables.js";
+import { Addresses } from "./addresses.js";
+import { Unknown } from "./errors.js";
 import { Failure, type Intent, pauseMillis } from "./retry.js";
 import { Routes } from "./routing.js";
 
@@ -32,6 +34,15 @@ export interface Method<Request, Partial, Response> {
     responseType: { decode(bytes: Uint8Array): Response };
 }
 
+/** What a call may have besides its request. */
+export interface CallOptions {
+    /** The table and the key whose leader should get the call. */
+    item?: [string, Item];
+    signal?: AbortSignal;
+}
+
+const NODES_HEADER = "watertable-nodes";
+const HEALTH_CHECK = "/grpc.health.v1.Health/Check";
 const ATTEMPT_MILLIS = 5000;
 /** A node remembers an idempotency key for three minutes. */
 const TIMEOUT_MILLIS_MAX = 150_000;
@@ -39,8 +50,11 @@ const ROUTES_MILLIS = 10_000;
 /** How long a leader has to show that it can be reached from here, and how long it is avoided otherwise. */
 const [PROBE_MILLIS, AVOIDED_MILLIS] = [1000, 30_000];
 const OPTIONS = {
-    "grpc.keepalive_time_ms": 10_000,
+    // A frozen node is left within 10 seconds.
+    "grpc.keepalive_time_ms": 5000,
     "grpc.keepalive_timeout_ms": 5000,
+    // Otherwise a new client would inherit the connection of another, and with it that client's node.
+    "grpc.use_local_subchannel_pool": 1,
     "grpc.initial_reconnect_backoff_ms": 100,
     "grpc.max_reconnect_backoff_ms": 1000,
     "grpc.max_receive_message_length": 32 << 20,
@@ -66,9 +80,13 @@ function signature(accessKey: string, address: string, path: string, date: strin
     return `AWS4-HMAC-SHA256 Credential=${id}/${scope}, SignedHeaders=host;x-amz-date, Signature=${digest.toString("hex")}`;
 }
 
+function abortError(signal: AbortSignal, isInDoubt: boolean): unknown {
+    return isInDoubt ? new Unknown("the write was aborted, and may have happened") : signal.reason;
+}
+
 export class Nodes {
     readonly timeoutMillis: number;
-    readonly #addresses: string[];
+    readonly #addresses: Addresses;
     readonly #accessKey: string | undefined;
     readonly #credentials: grpc.ChannelCredentials;
     readonly #binding: Binding;
@@ -78,7 +96,8 @@ export class Nodes {
     readonly #avoidedUntil = new Map<string, number>();
     /** The signatures of one second, by address and path. */
     #signed = { second: 0, date: "", signatures: new Map<string, string>() };
-    #turn = 0;
+    /** Each stops a loop that needs the connections until it has ended. */
+    readonly #holders = new Set<() => void>();
     #hasConnected = false;
     #isClosed = false;
 
@@ -91,24 +110,65 @@ export class Nodes {
         this.#credentials = isSecure
             ? grpc.credentials.createSsl(ca ? Buffer.from(ca) : null)
             : grpc.credentials.createInsecure();
-        this.#addresses = urls.map((url) => url.trim().replace(/^\w+:\/\/|\/$/g, ""));
+        this.#addresses = new Addresses(urls.map((url) => url.trim().replace(/^\w+:\/\/|\/$/g, "")));
         this.#accessKey = accessKey;
-        this.#binding = new Binding(this.#addresses);
+        this.#binding = new Binding(this.#addresses.seeds);
         this.timeoutMillis = timeoutMillis;
     }
 
-    /** That of the node in use. */
-    get address(): string {
-        return this.#addresses[this.#turn % this.#addresses.length];
+    /** The address of the node in use. */
+    async choose(): Promise<string> {
+        const addresses = this.#addresses;
+        // Any cluster may listen at an address that the former cluster has named.
+        const onlySeeds = this.#binding.hasLeft;
+        if (addresses.current && (!onlySeeds || addresses.seeds.includes(addresses.current))) return addresses.current;
+        const next = addresses.rotate(onlySeeds);
+        // A write to an address that is out of reach would time out, and so become unknown.
+        const isUsable = addresses.seeds.includes(next) || (await this.#answers(next));
+        addresses.current = isUsable ? next : addresses.rotate(true);
+        return addresses.current;
+    }
+
+    get addressCount(): number {
+        return this.#addresses.count;
+    }
+
+    /** Has the next call choose another node, if this is the one in use. */
+    leave(address: string): void {
+        if (address === this.#addresses.current) this.#addresses.current = undefined;
+    }
+
+    async #answers(address: string): Promise<boolean> {
+        return !((await this.#attempt(address, HEALTH_CHECK, Buffer.alloc(0), PROBE_MILLIS)) instanceof Failure);
     }
 
     close(): void {
         this.#isClosed = true;
+        for (const stop of this.#holders) stop();
+        if (this.#holders.size > 0) return;
         for (const client of this.#clients.values()) client.close();
     }
 
-    #client(address: string): grpc.Client {
+    hold(stop: () => void): void {
         if (this.#isClosed) throw new Error("the client is closed");
+        this.#holders.add(stop);
+    }
+
+    release(stop: () => void): void {
+        this.#holders.delete(stop);
+        if (this.#isClosed) this.close();
+    }
+
+    /** The library waits for ever for a frozen node's first bytes. Behind a load balancer, a new connection may do better. */
+    #abandonIfConnecting(address: string): void {
+        const client = this.#clients.get(address);
+        if (client?.getChannel().getConnectivityState(false) !== grpc.connectivityState.CONNECTING) return;
+        this.#clients.delete(address);
+        client.close();
+    }
+
+    #client(address: string): grpc.Client {
+        if (this.#isClosed && this.#holders.size === 0) throw new Error("the client is closed");
         const client = this.#clients.get(address) ?? new grpc.Client(address, this.#credentials, OPTIONS);
         this.#clients.set(address, client);
         return client;
@@ -117,6 +177,7 @@ export class Nodes {
     #metadata(address: string, path: string): grpc.Metadata {
         const metadata = new grpc.Metadata();
         if (this.#binding.cluster) metadata.set(HEADER, this.#binding.cluster);
+        if (this.#addresses.isDiscoveryDue) metadata.set(NODES_HEADER, "?");
         if (!this.#accessKey) return metadata;
         const second = Math.floor(Date.now() / 1000);
         if (second !== this.#signed.second) {
@@ -147,9 +208,12 @@ export class Nodes {
         this.#hasConnected ||= !failure?.isUnsent;
         if (!failure) {
             this.#reached.add(address);
+            const named = this.#addresses.isDiscoveryDue && header?.get(NODES_HEADER).join(",");
+            if (named) this.#addresses.discover(named.split(","));
         } else if (!failure.isRejection && !failure.isBusy) {
             this.#reached.delete(address);
-            if (address === this.address) this.#turn++;
+            this.leave(address);
+            if (failure.code === grpc.status.DEADLINE_EXCEEDED) this.#abandonIfConnecting(address);
         }
         return failure;
     }
@@ -157,7 +221,7 @@ export class Nodes {
     /** Waits before the next attempt. Returns false if there is to be none. */
     async pause(attempt: number, deadline: number): Promise<boolean> {
         const millis = pauseMillis(attempt);
-        const findsNobody = !this.#hasConnected && attempt >= this.#addresses.length + 5;
+        const findsNobody = !this.#hasConnected && attempt >= this.#addresses.seeds.length + 5;
         if (findsNobody || performance.now() + millis >= deadline) return false;
         await sleep(millis);
         return true;
@@ -175,18 +239,23 @@ export class Nodes {
 
     #attempt(
         address: string,
-        method: string,
+        path: string,
         request: Buffer,
         millis: number,
         more: [string, string][] = [],
+        signal?: AbortSignal,
     ): Promise<Buffer | Failure> {
-        const path = `/watertable.v1.${method}`;
         const metadata = this.#metadata(address, path);
         for (const [name, value] of more) metadata.set(name, value);
         return new Promise((resolve) => {
             let header: grpc.Metadata | undefined;
-            const onEnd = (error: grpc.ServiceError | null, answer?: Buffer): void =>
-                resolve(this.judge(address, header, error ?? undefined) ?? answer ?? Buffer.alloc(0));
+            const cancel = (): void => call.cancel();
+            const onEnd = (error: grpc.ServiceError | null, answer?: Buffer): void => {
+                signal?.removeEventListener("abort", cancel);
+                // A call that its program has cancelled says nothing about the node.
+                if (error && signal?.aborted) resolve(Failure.of(error));
+                else resolve(this.judge(address, header, error ?? undefined) ?? answer ?? Buffer.alloc(0));
+            };
             const call = this.#client(address).makeUnaryRequest(
                 path,
                 same,
@@ -196,6 +265,7 @@ export class Nodes {
                 { deadline: Date.now() + millis },
                 onEnd,
             );
+            signal?.addEventListener("abort", cancel);
             call.on("metadata", (received: grpc.Metadata) => {
                 header = received;
             });
@@ -207,7 +277,7 @@ export class Nodes {
         const describe = (address: string): Promise<Buffer | Failure> =>
             this.#attempt(
                 address,
-                "Tables/DescribeTable",
+                "/watertable.v1.Tables/DescribeTable",
                 serialize(DescribeTableRequest, { tableName }),
                 PROBE_MILLIS,
             );
@@ -215,26 +285,26 @@ export class Nodes {
         if (known.expires < performance.now()) {
             known.expires = performance.now() + ROUTES_MILLIS;
             this.#routes.set(tableName, known);
-            const answer = await describe(this.address);
+            const answer = await describe(await this.choose());
             const table = answer instanceof Failure ? undefined : DescribeTableResponse.decode(answer).table;
             if (table) known.routes = await Routes.of(table);
         }
-        const leader = known.routes?.leaderOf(item);
+        const leader = this.#binding.hasLeft ? undefined : known.routes?.leaderOf(item);
         if (leader && !this.#reached.has(leader) && (this.#avoidedUntil.get(leader) ?? 0) < performance.now()) {
             this.#avoidedUntil.set(leader, performance.now() + AVOIDED_MILLIS);
             if (!((await describe(leader)) instanceof Failure)) this.#avoidedUntil.delete(leader);
         }
-        return leader && this.#reached.has(leader) ? leader : this.address;
+        return leader && this.#reached.has(leader) ? leader : this.choose();
     }
 
-    /** `item`: the table and the key whose leader should get the call. */
     async call<Request, Partial, Response>(
         service: string,
         method: Method<Request, Partial, Response>,
         request: NoInfer<Partial>,
         intent: Intent,
-        item?: [string, Item],
+        { item, signal }: CallOptions = {},
     ): Promise<Response> {
+        const path = `/watertable.v1.${service}/${method.name}`;
         const bytes = serialize(method.requestType, request);
         const deadline = performance.now() + this.timeoutMillis;
         // A write that is cut short would become unknown.
@@ -242,16 +312,18 @@ export class Nodes {
         let key = intent === "once" ? randomUUID() : "";
         let isInDoubt = false;
         for (let attempt = 1; ; attempt++) {
-            const address = item && attempt === 1 ? await this.#leader(...item) : this.address;
+            const address = item && attempt === 1 ? await this.#leader(...item) : await this.choose();
+            if (signal?.aborted) throw abortError(signal, isInDoubt);
             const once: [string, string][] = key
                 ? [
                       ["idempotency-key", key],
                       ["attempt", String(attempt)],
                   ]
                 : [];
-            const answer = await this.#attempt(address, `${service}/${method.name}`, bytes, millis, once);
+            const answer = await this.#attempt(address, path, bytes, millis, once, signal);
             if (!(answer instanceof Failure)) return method.responseType.decode(answer);
             isInDoubt ||= intent !== "read" && answer.mayHaveHappened;
+            if (signal?.aborted) throw abortError(signal, isInDoubt);
             if (item && !answer.isRejection && !answer.isBusy) this.#routes.delete(item[0]);
             const isConflict = answer.isBusy && answer.isRejection && !isInDoubt;
             // The leader remembers a conflict as the response to this key.

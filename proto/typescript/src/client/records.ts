@@ -3,14 +3,14 @@
 import type { AttributeValue } from "../watertable/v1/items.js";
 import { type Record as ChangeMessage, EventName } from "../watertable/v1/streams.js";
 import * as tables from "../watertable/v1/tables.js";
-import { decode, encode, type Item } from "./values.js";
+import { type Attributes, decode, encode, type Item, type Key } from "./values.js";
 
 export type View = "KEYS_ONLY" | "NEW_IMAGE" | "OLD_IMAGE" | "NEW_AND_OLD_IMAGES";
 
 /** Expressions are DynamoDB's, with `values` for ":name" and `names` for "#name". */
 export interface Expressions {
     condition?: string;
-    values?: Item;
+    values?: Attributes;
     names?: Record<string, string>;
 }
 
@@ -37,11 +37,11 @@ export interface TableInfo {
     partitions: number;
 }
 
-export interface Change {
+export interface Change<T = Item> {
     event: "INSERT" | "MODIFY" | "REMOVE";
-    key: Item;
-    new?: Item;
-    old?: Item;
+    key: Key<T>;
+    new?: T;
+    old?: T;
     /** The same each time that the change is read. */
     id: string;
     sequenceNumber: string;
@@ -106,12 +106,12 @@ export function tableInfo(table: tables.TableDescription = tables.TableDescripti
     };
 }
 
-export function changeOf(record: ChangeMessage): Change {
+export function changeOf<T>(record: ChangeMessage): Change<T> {
     return {
         event: EventName[record.eventName].replace("EVENT_NAME_", "") as Change["event"],
-        key: record.keys ? decode(record.keys) : {},
-        new: record.newImage && decode(record.newImage),
-        old: record.oldImage && decode(record.oldImage),
+        key: (record.keys ? decode(record.keys) : {}) as Key<T>,
+        new: record.newImage && (decode(record.newImage) as T),
+        old: record.oldImage && (decode(record.oldImage) as T),
         id: record.eventId,
         sequenceNumber: record.sequenceNumber,
         time: new Date(Number(record.createdMs)),

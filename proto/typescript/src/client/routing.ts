@@ -1,12 +1,12 @@
 // Finds the partition of a key. docs/grpc-clients.md describes the hash.
 
-import hashes from "hash-wasm";
+import { createXXHash3 } from "hash-wasm";
 
 import type { AttributeValue, Item } from "../watertable/v1/items.js";
 import type { Partition, TableDescription } from "../watertable/v1/tables.js";
 import { digitsOf } from "./values.js";
 
-type Hasher = Awaited<ReturnType<typeof hashes.createXXHash3>>;
+type Hasher = Awaited<ReturnType<typeof createXXHash3>>;
 
 const EXPONENT_MIN = -130;
 let hasher: Promise<Hasher> | undefined;
@@ -35,7 +35,7 @@ export class Routes {
     ) {}
 
     static async of(table: TableDescription): Promise<Routes> {
-        hasher ??= hashes.createXXHash3();
+        hasher ??= createXXHash3();
         return new Routes(table.keySchema?.partitionKey?.name ?? "", table.partitions, await hasher);
     }
 

@@ -1,19 +1,22 @@
 // The calls to one table.
 
-import { ConsumersDefinition } from "../watertable/v1/consumers.js";
+import { ConsumerDelivery, ConsumersDefinition } from "../watertable/v1/consumers.js";
 import {
     ItemsDefinition,
     KeysOfTable,
     type Item as Message,
     ReturnValues,
     type ScanRequest,
-    type ScanResponse,
     type WriteRequest,
 } from "../watertable/v1/items.js";
 import { TablesDefinition, type UpdateTableRequest } from "../watertable/v1/tables.js";
+import { Changes } from "./changes.js";
+import { Consumer } from "./consumer.js";
 import { Rejected, Unavailable, Unknown, WatertableError } from "./errors.js";
-import type { Nodes } from "./nodes.js";
-import { Changes, Consumer, type ConsumerOptions } from "./readers.js";
+import { type ConsumerOptions, Member } from "./member.js";
+import type { CallOptions, Nodes } from "./nodes.js";
+import { allItems, onePage, type Page, type PageRequest, type ReadPage } from "./pages.js";
+import { type Handler, type ProcessOptions, Processor } from "./process.js";
 import {
     type Expressions,
     expressions,
@@ -24,12 +27,19 @@ import {
     tableInfo,
     type View,
 } from "./records.js";
-import { decode, encode, type Item } from "./values.js";
+import { type Attributes, decode, encode, type Input, type Item, type Key } from "./values.js";
 
 const [items, tables] = [ItemsDefinition.methods, TablesDefinition.methods];
 const [WRITES_MAX, READS_MAX] = [25, 100];
 
+export interface WriteOptions extends Expressions {
+    /** Cancels the call. It then throws the signal's reason, or `Unknown` if the write may have happened. */
+    signal?: AbortSignal;
+}
+
 export interface ReadOptions {
+    /** Cancels the call, which then throws the signal's reason. */
+    signal?: AbortSignal;
     projection?: string;
     names?: Record<string, string>;
     /** By default true, except for an index. */
@@ -37,11 +47,11 @@ export interface ReadOptions {
 }
 
 interface PageOptions extends ReadOptions {
-    values?: Item;
+    values?: Attributes;
     filter?: string;
     index?: string;
     /** The key of an item after which to begin. */
-    after?: Item;
+    after?: Attributes;
     pageSize?: number;
 }
 
@@ -64,19 +74,17 @@ function* chunks<T>(values: Iterable<T>, size: number): Generator<T[]> {
     if (chunk.length > 0) yield chunk;
 }
 
-async function* pages(
-    after: Item | undefined,
-    read: (start: Message | undefined) => Promise<ScanResponse>,
-): AsyncGenerator<Item> {
-    let start = after && encode(after);
-    do {
-        const page = await read(start);
-        yield* page.items.map(decode);
-        start = page.lastEvaluatedKey;
-    } while (start);
+/** What a table of `T` accepts as a key. */
+type KeyInput<T> = string extends keyof T ? Attributes : Key<T>;
+
+/** Closes a reader once a signal is aborted, which ends its loop. */
+function closedBy<Reader extends { close(): unknown }>(signal: AbortSignal | undefined, reader: Reader): Reader {
+    if (signal?.aborted) reader.close();
+    signal?.addEventListener("abort", () => reader.close(), { once: true });
+    return reader;
 }
 
-export class Table {
+export class Table<T = Item> {
     readonly name: string;
     readonly #nodes: Nodes;
 
@@ -131,13 +139,13 @@ export class Table {
         await this.#nodes.call("Tables", tables.deleteIndex, { tableName: this.name, indexName }, "write");
     }
 
-    async put(item: Item, options: Expressions = {}): Promise<void> {
+    async put(item: Input<T>, options: WriteOptions = {}): Promise<void> {
         const request = { tableName: this.name, item: encode(item), ...expressions(options) };
-        await this.#nodes.call("Items", items.putItem, request, "once", [this.name, request.item]);
+        await this.#nodes.call("Items", items.putItem, request, "once", this.#routed(request.item, options));
     }
 
     /** Returns the item as it is then. */
-    async update(key: Item, updateExpression: string, options: Expressions = {}): Promise<Item> {
+    async update(key: KeyInput<T>, updateExpression: string, options: WriteOptions = {}): Promise<T> {
         const returnValues = ReturnValues.RETURN_VALUES_ALL_NEW;
         const request = {
             tableName: this.name,
@@ -146,22 +154,22 @@ export class Table {
             returnValues,
             ...expressions(options),
         };
-        const { attributes } = await this.#nodes.call("Items", items.updateItem, request, "once", [
-            this.name,
-            request.key,
-        ]);
-        return attributes ? decode(attributes) : {};
+        const routed = this.#routed(request.key, options);
+        const { attributes } = await this.#nodes.call("Items", items.updateItem, request, "once", routed);
+        return (attributes ? decode(attributes) : {}) as T;
     }
 
     /** Returns the item that was there. */
-    async delete(key: Item, options: Expressions = {}): Promise<Item | undefined> {
+    async delete(key: KeyInput<T>, options: WriteOptions = {}): Promise<T | undefined> {
         const returnValues = ReturnValues.RETURN_VALUES_ALL_OLD;
         const request = { tableName: this.name, key: encode(key), returnValues, ...expressions(options) };
-        const { attributes } = await this.#nodes.call("Items", items.deleteItem, request, "once", [
-            this.name,
-            request.key,
-        ]);
-        return attributes && decode(attributes);
+        const routed = this.#routed(request.key, options);
+        const { attributes } = await this.#nodes.call("Items", items.deleteItem, request, "once", routed);
+        return attributes && (decode(attributes) as T);
+    }
+
+    #routed(key: Message, { signal }: { signal?: AbortSignal }): CallOptions {
+        return { item: [this.name, key], signal };
     }
 
     #reading({
@@ -184,34 +192,54 @@ export class Table {
         };
     }
 
-    async get(key: Item, options: ReadOptions = {}): Promise<Item | undefined> {
+    async get(key: KeyInput<T>, options: ReadOptions = {}): Promise<T | undefined> {
         const request = { ...this.#reading(options), key: encode(key) };
-        const { item } = await this.#nodes.call("Items", items.getItem, request, "read", [this.name, request.key]);
-        return item && decode(item);
+        const routed = this.#routed(request.key, options);
+        const { item } = await this.#nodes.call("Items", items.getItem, request, "read", routed);
+        return item && (decode(item) as T);
     }
 
-    /** All items that match, read page by page. */
-    query(keyConditionExpression: string, options: QueryOptions): AsyncGenerator<Item> {
+    #querying(keyConditionExpression: string, options: QueryOptions): ReadPage {
         const request = { ...this.#reading(options), keyConditionExpression, scanIndexForward: !options.descending };
-        return pages(options.after, (exclusiveStartKey) =>
-            this.#nodes.call("Items", items.query, { ...request, exclusiveStartKey }, "read"),
-        );
+        const { signal } = options;
+        return (exclusiveStartKey) =>
+            this.#nodes.call("Items", items.query, { ...request, exclusiveStartKey }, "read", { signal });
+    }
+
+    #scanning(options: ScanOptions): ReadPage {
+        const [segment, totalSegments] = options.segment ?? [];
+        const request = { ...this.#reading(options), segment, totalSegments };
+        const { signal } = options;
+        return (exclusiveStartKey) =>
+            this.#nodes.call("Items", items.scan, { ...request, exclusiveStartKey }, "read", { signal });
     }
 
     /** All items that match, read page by page. */
-    scan(options: ScanOptions = {}): AsyncGenerator<Item> {
-        const request = {
-            ...this.#reading(options),
-            segment: options.segment?.[0],
-            totalSegments: options.segment?.[1],
-        };
-        return pages(options.after, (exclusiveStartKey) =>
-            this.#nodes.call("Items", items.scan, { ...request, exclusiveStartKey }, "read"),
-        );
+    query(keyConditionExpression: string, options: QueryOptions): AsyncGenerator<T> {
+        return allItems(options.after && encode(options.after), this.#querying(keyConditionExpression, options));
+    }
+
+    /** All items that match, read page by page. */
+    scan(options: ScanOptions = {}): AsyncGenerator<T> {
+        return allItems(options.after && encode(options.after), this.#scanning(options));
+    }
+
+    /** One page of `query`, and a cursor for the next. */
+    async queryPage(
+        keyConditionExpression: string,
+        options: Omit<QueryOptions, "after" | "pageSize"> & PageRequest,
+    ): Promise<Page<T>> {
+        return onePage(options.cursor, this.#querying(keyConditionExpression, { ...options, pageSize: options.limit }));
+    }
+
+    /** One page of `scan`, and a cursor for the next. */
+    async scanPage(options: Omit<ScanOptions, "after" | "pageSize"> & PageRequest = {}): Promise<Page<T>> {
+        return onePage(options.cursor, this.#scanning({ ...options, pageSize: options.limit }));
     }
 
     /** Writes any number of different items. It is no transaction: Unknown says that some may be written. */
-    async batchWrite(batch: { put?: Iterable<Item>; delete?: Iterable<Item> }): Promise<void> {
+    async batchWrite(batch: { put?: Iterable<Input<T>>; delete?: Iterable<KeyInput<T>> }): Promise<void> {
+        if (Symbol.iterator in batch) throw new TypeError("give { put: items } or { delete: keys }");
         function* all(tableName: string): Generator<WriteRequest> {
             for (const item of batch.put ?? []) yield { tableName, put: encode(item) };
             for (const key of batch.delete ?? []) yield { tableName, delete: encode(key) };
@@ -233,8 +261,8 @@ export class Table {
     }
 
     /** The items that exist, of any number of different keys, in no order. */
-    async batchGet(keys: Iterable<Item>, options: ReadOptions = {}): Promise<Item[]> {
-        const found: Item[] = [];
+    async batchGet(keys: Iterable<KeyInput<T>>, options: ReadOptions = {}): Promise<T[]> {
+        const found: T[] = [];
         for (const chunk of chunks(keys, READS_MAX)) {
             let requests = [KeysOfTable.create({ ...this.#reading(options), keys: chunk.map(encode) })];
             await this.#nodes.repeat(async () => {
@@ -243,8 +271,9 @@ export class Table {
                     items.batchGetItem,
                     { requests },
                     "read",
+                    { signal: options.signal },
                 );
-                found.push(...responses.flatMap((table) => table.items.map(decode)));
+                found.push(...responses.flatMap((table) => table.items.map((item) => decode(item) as T)));
                 requests = unprocessed;
                 return requests.length > 0 ? new Unavailable("keys stay unprocessed") : undefined;
             });
@@ -252,22 +281,49 @@ export class Table {
         return found;
     }
 
-    /** Follows the stream from `start`, by default "oldest", or else from a `Changes.position` that was saved. */
+    /**
+     * Follows the stream from `start`, by default "oldest", or else from a `Changes.position` that was saved.
+     * Aborting `signal` ends its loop.
+     */
     async changes(
-        options: { start?: "oldest" | "latest" | Date; position?: string; resolvedMillis?: number } = {},
-    ): Promise<Changes> {
+        options: {
+            start?: "oldest" | "latest" | Date;
+            position?: string;
+            resolvedMillis?: number;
+            signal?: AbortSignal;
+        } = {},
+    ): Promise<Changes<T>> {
         if (typeof options !== "object" || options instanceof Date)
             throw new TypeError("give { start } or { position }");
-        const { start = "oldest", position, resolvedMillis = 0 } = options;
-        if (position) return Changes.resume(this.#nodes, this.name, position, resolvedMillis);
+        const { start = "oldest", position, resolvedMillis = 0, signal } = options;
+        if (position)
+            return closedBy(signal, await Changes.resume<T>(this.#nodes, this.name, position, resolvedMillis));
         const { streamArn } = await this.describe();
         if (!streamArn) throw new Rejected(`table ${this.name} has no stream`);
-        return Changes.begin(this.#nodes, streamArn, start, resolvedMillis);
+        return closedBy(signal, await Changes.begin<T>(this.#nodes, streamArn, start, resolvedMillis));
     }
 
-    /** Joins a consumer. */
-    consume(name: string, options: ConsumerOptions = {}): Promise<Consumer> {
-        return Consumer.join(this.#nodes, this.name, name, options);
+    /**
+     * Joins a consumer, and calls the handler with this program's share of its changes.
+     *
+     * A handler that returns acknowledges its batch. If it throws, the error is logged, and it gets the same changes
+     * again after a growing pause. Later changes of that shard wait meanwhile. A gap throws `Gap`, unless `skipGaps` is set.
+     */
+    async process(name: string, handler: Handler<T>, options: ProcessOptions<T> = {}): Promise<void> {
+        const delivery = ConsumerDelivery.CONSUMER_DELIVERY_SEQUENTIAL;
+        // A transaction has at most 100 actions: one for each change, and the acknowledgement.
+        const credit = options.transactions ? 99 : undefined;
+        const request = { tableName: this.name, name, delivery, credit, untilIdle: options.untilIdle };
+        await new Processor(this.#nodes, new Member(this.#nodes, request, options), handler, options).run();
+    }
+
+    /**
+     * Joins a consumer, for a program with a loop of its own. `process` is safer: it retries what has failed.
+     * Aborting `signal` ends the loop.
+     */
+    async consume(name: string, options: ConsumerOptions & { signal?: AbortSignal } = {}): Promise<Consumer<T>> {
+        const request = { tableName: this.name, name, delivery: ConsumerDelivery.CONSUMER_DELIVERY_PULL };
+        return closedBy(options.signal, await Consumer.join<T>(new Member(this.#nodes, request, options)));
     }
 
     async deleteConsumer(name: string): Promise<void> {

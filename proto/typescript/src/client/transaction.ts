@@ -1,11 +1,11 @@
 // Transactions.
 
 import { type CancellationReason, TransactionsDefinition, TransactWrite } from "../watertable/v1/transactions.js";
+import type { Batch } from "./consumer.js";
 import { Cancelled, Unavailable } from "./errors.js";
 import type { Nodes } from "./nodes.js";
-import type { Batch } from "./readers.js";
 import { type Expressions, expressions } from "./records.js";
-import { decode, encode, type Item } from "./values.js";
+import { type Attributes, decode, encode, type Item } from "./values.js";
 
 const { transactWriteItems, transactGetItems } = TransactionsDefinition.methods;
 
@@ -14,31 +14,31 @@ export class Transaction {
     /** @internal */
     readonly writes: TransactWrite[] = [];
     /** @internal */
-    readonly batches: Batch[] = [];
+    readonly batches: Pick<Batch, "token" | "settle">[] = [];
 
     #add(tableName: string, options: Expressions, action: Partial<TransactWrite>): this {
         this.writes.push(TransactWrite.create({ tableName, ...expressions(options), ...action }));
         return this;
     }
 
-    put(table: string, item: Item, options: Expressions = {}): this {
+    put(table: string, item: Attributes, options: Expressions = {}): this {
         return this.#add(table, options, { put: encode(item) });
     }
 
-    update(table: string, key: Item, expression: string, options: Expressions = {}): this {
+    update(table: string, key: Attributes, expression: string, options: Expressions = {}): this {
         return this.#add(table, options, { update: encode(key), updateExpression: expression });
     }
 
-    delete(table: string, key: Item, options: Expressions = {}): this {
+    delete(table: string, key: Attributes, options: Expressions = {}): this {
         return this.#add(table, options, { delete: encode(key) });
     }
 
-    check(table: string, key: Item, condition: string, options: Omit<Expressions, "condition"> = {}): this {
+    check(table: string, key: Attributes, condition: string, options: Omit<Expressions, "condition"> = {}): this {
         return this.#add(table, { ...options, condition }, { check: encode(key) });
     }
 
     /** With this, the batch's changes count exactly once. Its consumer needs `transactions: true`. */
-    acknowledge(batch: Batch): this {
+    acknowledge<T>(batch: Batch<T>): this {
         if (batch.changes.length + batch.copied.length > 0 && !batch.token) {
             throw new TypeError("a transaction acknowledges only changes, of a consumer with `transactions: true`");
         }
@@ -59,7 +59,16 @@ function conflictOf(reasons: CancellationReason[]): Unavailable | undefined {
     return reasons.length > 0 ? new Unavailable(message, "TransactionConflictException") : undefined;
 }
 
-export async function commit(nodes: Nodes, { writes, batches }: Transaction): Promise<void> {
+/** Commits a handler's transaction together with its batch. The handler's object stays as it is. */
+export function commitAcknowledging<T>(nodes: Nodes, transaction: Transaction, batch: Batch<T>): Promise<void> {
+    const whole = new Transaction();
+    whole.writes.push(...transaction.writes);
+    whole.batches.push(...transaction.batches.filter((other) => other !== batch));
+    return commit(nodes, whole.acknowledge(batch));
+}
+
+export async function commit(nodes: Nodes, transaction: Transaction): Promise<void> {
+    const { writes, batches } = transaction;
     const request = { writes, acknowledgements: batches.flatMap((batch) => batch.token ?? []) };
     if (writes.length + request.acknowledgements.length > 0) {
         await nodes.repeat(async () => {
@@ -73,7 +82,7 @@ export async function commit(nodes: Nodes, { writes, batches }: Transaction): Pr
     for (const batch of batches) batch.settle(batch.token !== undefined);
 }
 
-export async function read(nodes: Nodes, keys: [string, Item][]): Promise<(Item | undefined)[]> {
+export async function read(nodes: Nodes, keys: [string, Attributes][]): Promise<(Item | undefined)[]> {
     const gets = keys.map(([tableName, key]) => ({ tableName, key: encode(key) }));
     let items: (Item | undefined)[] = [];
     await nodes.repeat(async () => {

@@ -2,7 +2,7 @@
 
 import type { AttributeValue, Item as Message } from "../watertable/v1/items.js";
 
-/** A number with a fraction that a `number` cannot hold. */
+/** A number with a fraction that a `number` cannot hold. `+` throws on it, because it would join strings. */
 export class Decimal {
     readonly text: string;
 
@@ -16,6 +16,17 @@ export class Decimal {
 
     toJSON(): string {
         return this.text;
+    }
+
+    /** The nearest `number`, which has fewer digits. */
+    toNumber(): number {
+        return Number(this.text);
+    }
+
+    [Symbol.toPrimitive](hint: string): string | number {
+        if (hint === "string") return this.text;
+        if (hint === "number") return this.toNumber();
+        throw new TypeError(`${this.text} is a Decimal, because a number cannot hold it: use toNumber() or toString()`);
     }
 }
 
@@ -38,6 +49,15 @@ export type Value =
 export interface Item {
     [name: string]: Value | undefined;
 }
+
+/** What is written as an item: also an interface or a class, which `Item` does not accept. Values are checked at run time. */
+export type Attributes = object;
+
+/** What a table of `T` accepts as an item. */
+export type Input<T> = string extends keyof T ? Attributes : T;
+
+/** The key attributes of a `T`. */
+export type Key<T> = string extends keyof T ? Item : Partial<T>;
 
 /** A number's digits without zeros at either end, and the exponent of the first. */
 export function digitsOf(text: string): { digits: string; exponent: number } {
@@ -86,9 +106,13 @@ export function encodeValue(value: Value): AttributeValue {
     return { m: { entries: encode(value).attributes } };
 }
 
-export function encode(item: Item): Message {
+export function encode(item: unknown): Message {
+    if (Object.prototype.toString.call(item) !== "[object Object]")
+        throw new TypeError(
+            `an item or a key is an object with its attributes, not ${Array.isArray(item) ? "an array" : String(item)}`,
+        );
     const attributes: Message["attributes"] = {};
-    for (const [name, value] of Object.entries(item)) {
+    for (const [name, value] of Object.entries(item as Item)) {
         if (name === "__proto__") throw new TypeError("an attribute cannot be named __proto__ in this client");
         if (value !== undefined) attributes[name] = encodeValue(value);
     }
