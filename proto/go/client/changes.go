@@ -78,7 +78,7 @@ type position struct {
 // Changes has each change once, in order for each key. It is for one goroutine; cancel its context to stop it from another.
 type Changes struct {
 	table                   *Table
-	stream                  stream
+	stream                  stream[v1.SubscribeResponse]
 	position                position
 	page                    *v1.SubscribeResponse
 	unended                 map[string]bool
@@ -93,7 +93,8 @@ func (t *Table) Changes(ctx context.Context, start Start) (*Changes, error) {
 
 // ResolvedChanges does the same, and NextEvent has a resolved time at this interval.
 func (t *Table) ResolvedChanges(ctx context.Context, start Start, interval time.Duration) (*Changes, error) {
-	changes := &Changes{table: t, interval: interval, stream: stream{ctx: ctx, nodes: t.nodes, method: "Streams/Subscribe"}, page: &v1.SubscribeResponse{}, unended: map[string]bool{}}
+	subscription := stream[v1.SubscribeResponse]{ctx: ctx, nodes: t.nodes, method: "Streams/Subscribe", readAhead: 1}
+	changes := &Changes{table: t, interval: interval, stream: subscription, page: &v1.SubscribeResponse{}, unended: map[string]bool{}}
 	if start == Snapshot {
 		return nil, rejected("only a consumer can begin with a snapshot")
 	} else if start.position != nil {
@@ -102,7 +103,7 @@ func (t *Table) ResolvedChanges(ctx context.Context, start Start, interval time.
 		} else if !strings.Contains(changes.position.Stream, ":table/"+t.name+"/stream/") {
 			return nil, rejected("this is no position of table %s", t.name)
 		}
-		return changes, changes.read()
+		return changes, changes.read(ctx)
 	}
 	info, err := t.Describe(ctx)
 	if err != nil {
@@ -114,7 +115,7 @@ func (t *Table) ResolvedChanges(ctx context.Context, start Start, interval time.
 		start = At(time.Now().Add(-margin))
 	}
 	changes.position = position{info.StreamArn, start.millis, map[string]string{}}
-	return changes, changes.read()
+	return changes, changes.read(ctx)
 }
 
 // Position is the place after the last change that was handed out.
@@ -138,10 +139,9 @@ func (c *Changes) requests() []any {
 	return []any{request, nil}
 }
 
-func (c *Changes) read() error {
+func (c *Changes) read(wait context.Context) error {
 	for {
-		page := &v1.SubscribeResponse{}
-		failed := c.stream.receive(page, c.requests)
+		page, failed := c.stream.receive(wait, c.requests)
 		if failed == nil {
 			c.note(page)
 			return nil
@@ -150,7 +150,7 @@ func (c *Changes) read() error {
 		if failed == ended && (c.isNew || len(c.unended) == 0) {
 			return c.end()
 		}
-		if err := c.stream.recover(failed); err != nil {
+		if err := c.stream.recover(wait, failed); err != nil {
 			return err
 		}
 	}
@@ -187,9 +187,12 @@ func (c *Changes) note(page *v1.SubscribeResponse) {
 }
 
 // Next waits for the next change. It returns io.EOF once the stream is off and read. After ErrUnavailable, it can go on.
-func (c *Changes) Next() (Change, error) {
+func (c *Changes) Next() (Change, error) { return c.NextContext(c.stream.ctx) }
+
+// NextContext is like Next, but also returns once wait is done. Nothing is lost then, and it can go on.
+func (c *Changes) NextContext(wait context.Context) (Change, error) {
 	for {
-		if event, err := c.NextEvent(); err != nil || event.Resolved.IsZero() {
+		if event, err := c.nextEvent(wait); err != nil || event.Resolved.IsZero() {
 			return event.Change, err
 		}
 	}
@@ -202,7 +205,9 @@ type Event struct {
 }
 
 // NextEvent is like Next, but returns resolved times, too.
-func (c *Changes) NextEvent() (Event, error) {
+func (c *Changes) NextEvent() (Event, error) { return c.nextEvent(c.stream.ctx) }
+
+func (c *Changes) nextEvent(wait context.Context) (Event, error) {
 	for len(c.page.Records) == 0 {
 		for _, finished := range c.page.Superseded {
 			delete(c.position.Shards, finished)
@@ -210,7 +215,7 @@ func (c *Changes) NextEvent() (Event, error) {
 		if c.isOver {
 			return Event{}, io.EOF
 		}
-		if err := c.read(); err != nil {
+		if err := c.read(wait); err != nil {
 			return Event{}, err
 		} else if c.page.ResolvedMs != nil && !c.isOver {
 			return Event{Resolved: time.UnixMilli(int64(*c.page.ResolvedMs))}, nil

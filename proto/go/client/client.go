@@ -31,7 +31,7 @@ type Options struct {
 // Client is a cluster. Goroutines may share it.
 type Client struct{ nodes *nodes }
 
-// New takes the addresses of some nodes, as "host:port" or URLs. It connects with its first call.
+// New takes the addresses of some nodes, as "host:port" or URLs. One is enough: the client learns the others. It connects with its first call.
 func New(options Options, urls ...string) (*Client, error) {
 	if options.Timeout == 0 {
 		options.Timeout = 30 * time.Second
@@ -49,20 +49,13 @@ func New(options Options, urls ...string) (*Client, error) {
 		return strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(url, "https://"), "http://"), "/")
 	})
 	return &Client{&nodes{
-		options: options, addresses: addresses, binding: link.NewBinding(addresses), connections: map[string]*grpc.ClientConn{},
-		routes: map[string]routes{}, reached: map[string]bool{}, avoidedUntil: map[string]time.Time{},
+		options: options, addresses: newAddresses(addresses), binding: link.NewBinding(addresses), connections: map[string]*grpc.ClientConn{},
+		routes: map[string]routes{}, reached: map[string]bool{}, avoidedUntil: map[string]time.Time{}, closing: make(chan struct{}),
 	}}, nil
 }
 
-// Close ends all connections.
-func (c *Client) Close() {
-	c.nodes.locked(func() {
-		c.nodes.isClosed = true
-		for _, connection := range c.nodes.connections {
-			connection.Close()
-		}
-	})
-}
+// Close ends all connections. Loops of Process first finish their running handlers.
+func (c *Client) Close() { c.nodes.close() }
 
 // Table makes no call.
 func (c *Client) Table(name string) *Table { return &Table{c.nodes, name} }

@@ -2,18 +2,16 @@ package client
 
 import (
 	"context"
-	"io"
+	"math"
 	"sync"
 	"time"
-
-	"google.golang.org/grpc/codes"
 
 	v1 "watertable/v1"
 )
 
 // Consume has the options of a consumer.
 type Consume struct {
-	Start        Start    // it counts only for a new consumer; a position also moves one that has no members
+	Start        Start    // it counts only for a new consumer; a position also moves one that has no members, or with Positions replaces them
 	Filters      []string // patterns, as for triggers. Changes that match none count as acknowledged
 	Projection   string
 	Names        map[string]string
@@ -24,56 +22,113 @@ type Consume struct {
 	Resolved     time.Duration // how often a batch has a Resolved time, and no changes
 }
 
-// Batch has changes of one shard, or items of a snapshot. It is delivered again unless it is acknowledged.
+// Batch has changes of one shard, or items of a snapshot.
 type Batch struct {
 	Changes  []Change
 	Copied   []Item
 	HasGap   bool      // whether changes before it were missed
 	Position string    // where the consumer is after it
 	Resolved time.Time // each change that is Committed up to it has been handed out here, or is acknowledged
+	ShardID  string    // empty for a resolved time
+	Attempt  int       // how often Process has handed these changes to this program, from 1
 
-	token, shardID string
-	number         uint64
-	call           *openCall
-	settled        sync.Once
+	token   string
+	number  uint64
+	call    *pulledCall // nil if there is nothing for Acknowledge to do
+	settled sync.Once
 }
 
-// Acknowledge acknowledges it, and all earlier batches of its shard.
+func batchOf(message *v1.ConsumedBatch, call *pulledCall) *Batch {
+	if resolved := message.GetResolved(); resolved != nil {
+		return &Batch{Resolved: time.UnixMilli(int64(resolved.TimeMillis)), Position: message.GetPosition(), Attempt: 1}
+	}
+	batch := &Batch{
+		Changes: each(message.Records, changeOf), Copied: each(message.Copied, decode), HasGap: message.Gap,
+		Position: message.GetPosition(), ShardID: message.ShardId, Attempt: int(message.Attempt),
+		token: message.GetAcknowledgement(), number: message.Batch, call: call,
+	}
+	if batch.Attempt == 0 {
+		batch.Attempt = 1 // the node is of version 0.4
+	}
+	return batch
+}
+
+func sizeOf(message *v1.ConsumedBatch) int { return len(message.Records) + len(message.Copied) }
+
+// Acknowledge acknowledges it, and all earlier batches of its shard. In a handler of Process, this does nothing.
 func (b *Batch) Acknowledge() { b.settle(false) }
 
 func (b *Batch) settle(isCommitted bool) {
-	if !b.Resolved.IsZero() {
+	if b.call != nil {
+		b.settled.Do(func() {
+			sendAcknowledgement(b.call.memberCall, b, isCommitted)
+			b.call.release(b.ShardID, b.number)
+		})
+	}
+}
+
+// pulledCall is one call of a consumer, and the credit that its unacknowledged batches hold. Any goroutine may acknowledge.
+type pulledCall struct {
+	*memberCall
+	isPulled  bool // nodes of version 0.4 push their batches
+	isPulling bool
+
+	mutex sync.Mutex
+	held  map[string]map[uint64]int // by shard and number
+}
+
+func (c *pulledCall) pull() {
+	if c.isPulled && !c.isPulling {
+		c.isPulling = true
+		sendPull(c.memberCall, 1)
+	}
+}
+
+func (c *pulledCall) onBatch(message *v1.ConsumedBatch) {
+	c.isPulling = false
+	if sizeOf(message) == 0 {
 		return
 	}
-	b.settled.Do(func() {
-		done := &v1.Acknowledge{ShardId: b.shardID, Batch: b.number, Committed: isCommitted}
-		b.call.send(&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Acknowledge{Acknowledge: done}})
-		if count := len(b.Changes) + len(b.Copied); count > 0 {
-			b.call.send(&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Credit{Credit: uint32(count)}})
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.held[message.ShardId] == nil {
+		c.held[message.ShardId] = map[uint64]int{}
+	}
+	c.held[message.ShardId][message.Batch] = sizeOf(message)
+}
+
+// release gives back the credit of a shard's batches up to this one.
+func (c *pulledCall) release(shardID string, upTo uint64) {
+	credit := 0
+	c.mutex.Lock()
+	for number, size := range c.held[shardID] {
+		if number <= upTo {
+			credit += size
+			delete(c.held[shardID], number)
 		}
-	})
+	}
+	if len(c.held[shardID]) == 0 {
+		delete(c.held, shardID)
+	}
+	c.mutex.Unlock()
+	if credit > 0 {
+		c.send(&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Credit{Credit: uint32(credit)}})
+	}
 }
 
 // Consumer is this program's share of a consumer. It is for one goroutine; cancel its context to stop it from another.
+//
+// An acknowledgement covers all earlier batches of its shard, also one that the program has failed to process.
 type Consumer struct {
-	stream                                     stream
-	open                                       *v1.OpenConsumer
-	skipsGaps, wasEnded, isOver, isInterrupted bool
+	member  *member
+	call    *pulledCall
+	arrived []*v1.ConsumedBatch // batches of the current call that are not handed out yet
 }
 
-// Consume joins a consumer.
+// Consume joins a consumer, for a program with a loop of its own. Process is safer: it retries what has failed.
 func (t *Table) Consume(ctx context.Context, name string, how Consume) (*Consumer, error) {
-	if how.Credit == 0 {
-		how.Credit = 1000
-	}
-	open := &v1.OpenConsumer{
-		TableName: t.name, Name: name, Start: how.Start.kind, TimestampMillis: how.Start.millis, Position: how.Start.position,
-		Filters: how.Filters, ProjectionExpression: how.Projection, ExpressionAttributeNames: how.Names,
-		Credit: uint32(how.Credit), Transactions: how.Transactions, Positions: how.Positions, ResolvedIntervalMillis: millisOf(how.Resolved),
-	}
-	consumer := &Consumer{stream: stream{ctx: ctx, nodes: t.nodes, method: "Consumers/Consume"}, open: open, skipsGaps: how.SkipGaps}
-	_, err := consumer.read()
-	return consumer, err
+	consumer := &Consumer{member: t.member(ctx, name, how, v1.ConsumerDelivery_CONSUMER_DELIVERY_PULL)}
+	return consumer, consumer.read(ctx)
 }
 
 // DeleteConsumer deletes a consumer and its position.
@@ -82,65 +137,74 @@ func (t *Table) DeleteConsumer(ctx context.Context, name string) error {
 	return t.nodes.call(ctx, "Consumers/DeleteConsumer", request, &v1.DeleteConsumerResponse{}, write, nil)
 }
 
-func (c *Consumer) requests() []any {
-	return []any{&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Open{Open: c.open}}}
+func (c *Consumer) read(wait context.Context) error {
+	answer, err := c.member.read(wait)
+	switch response := answer.GetResponse().(type) {
+	case *v1.ConsumeResponse_Opened:
+		isPulled := response.Opened.Delivery == v1.ConsumerDelivery_CONSUMER_DELIVERY_PULL
+		c.call = &pulledCall{memberCall: c.member.stream.call, isPulled: isPulled, held: map[string]map[uint64]int{}}
+		c.arrived = nil
+	case *v1.ConsumeResponse_Batch:
+		c.call.onBatch(response.Batch)
+		c.arrived = append(c.arrived, response.Batch)
+	case *v1.ConsumeResponse_Revoked:
+		c.dropBatches(response.Revoked.ShardId)
+	}
+	return err
 }
 
-func (c *Consumer) read() (*v1.ConsumeResponse, error) {
-	for !c.isOver {
-		answer := &v1.ConsumeResponse{}
-		failed := c.stream.receive(answer, c.requests)
-		if failed == nil {
-			// The consumer exists now, and a later call must not move it.
-			c.open.Start, c.open.TimestampMillis, c.open.Position, c.wasEnded = 0, nil, nil, false
-			return answer, nil
-		}
-		// A node that stops may end the call as if all were read. The next call shows whether the table is gone.
-		if c.isOver = c.wasEnded && failed.code == codes.NotFound; !c.isOver {
-			c.wasEnded = c.wasEnded || failed == ended
-			if err := c.stream.recover(failed); err != nil {
-				return nil, err
-			}
+// dropBatches drops the waiting batches of a revoked shard, and the resolved times that count on them.
+func (c *Consumer) dropBatches(shardID string) {
+	var kept []*v1.ConsumedBatch
+	for _, message := range c.arrived {
+		if message.ShardId != shardID && message.Resolved == nil {
+			kept = append(kept, message)
 		}
 	}
-	return nil, io.EOF
+	c.arrived = kept
+	c.call.release(shardID, math.MaxUint64)
+}
+
+func (c *Consumer) nextMessage(wait context.Context) (*v1.ConsumedBatch, error) {
+	for {
+		isCurrent := c.call != nil && c.call.memberCall == c.member.stream.call
+		if !isCurrent {
+			c.arrived = nil // the shards of a call that has ended are not this member's any more
+		}
+		// What has arrived is read first, because a revocation may wait behind a batch.
+		if isCurrent && !c.member.stream.hasArrival() {
+			if len(c.arrived) > 0 {
+				message := c.arrived[0]
+				c.arrived = c.arrived[1:]
+				return message, nil
+			}
+			c.call.pull()
+		}
+		if err := c.read(wait); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // Next waits for the next batch. It returns io.EOF once the table is deleted and read. After ErrUnavailable, it can go on.
-func (c *Consumer) Next() (*Batch, error) {
+func (c *Consumer) Next() (*Batch, error) { return c.NextContext(c.member.stream.ctx) }
+
+// NextContext is like Next, but also returns once wait is done. Nothing is lost then, and it can go on.
+func (c *Consumer) NextContext(wait context.Context) (*Batch, error) {
 	for {
-		answer, err := c.read()
+		message, err := c.nextMessage(wait)
 		if err != nil {
 			return nil, err
 		}
-		if c.isInterrupted = c.isInterrupted || c.open.Positions && answer.GetOpened() != nil; c.isInterrupted {
-			c.stream.cancel()
-			return nil, &Error{Kind: ErrUnavailable, Message: "the consumer was interrupted: join it again at the position that is saved"}
+		if err := c.member.gapError(message); err != nil {
+			c.member.stream.cancel()
+			return nil, err
 		}
-		batch := answer.GetBatch()
-		if batch.GetGap() && !c.skipsGaps {
-			c.stream.cancel()
-			return nil, &Error{Kind: ErrGap, Message: "by consumer " + c.open.Name + "; SkipGaps goes on"}
-		}
-		if resolved := batch.GetResolved(); resolved != nil {
-			return &Batch{Resolved: time.UnixMilli(int64(resolved.TimeMillis)), Position: batch.GetPosition()}, nil
-		}
-		if len(batch.GetRecords())+len(batch.GetCopied()) > 0 || batch.GetGap() || batch.GetCopyEnd() {
-			return &Batch{
-				Changes: each(batch.Records, changeOf), Copied: each(batch.Copied, decode), HasGap: batch.Gap, Position: batch.GetPosition(),
-				token: batch.GetAcknowledgement(), shardID: batch.ShardId, number: batch.Batch, call: c.stream.call,
-			}, nil
+		if sizeOf(message) > 0 || message.Gap || message.CopyEnd || message.Resolved != nil {
+			return batchOf(message, c.call), nil
 		}
 	}
 }
 
 // Close leaves the consumer, once its node has the acknowledgements. If that is lost, batches may come again.
-func (c *Consumer) Close() {
-	c.isOver = true
-	if call := c.stream.call; call != nil {
-		defer time.AfterFunc(c.stream.nodes.options.Timeout, call.cancel).Stop()
-		call.send(nil)
-		for c.stream.receive(&v1.ConsumeResponse{}, c.requests) == nil {
-		}
-	}
-}
+func (c *Consumer) Close() { c.member.close() }

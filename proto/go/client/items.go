@@ -123,68 +123,6 @@ func (t *Table) Get(ctx context.Context, key any, options ...Read) (Item, error)
 	return decode(answer.Item), err
 }
 
-type page interface {
-	GetItems() []*v1.Item
-	GetLastEvaluatedKey() *v1.Item
-}
-
-func pages(after *v1.Item, invalid error, next func(start *v1.Item) (page, error)) Items {
-	return func(yield func(Item, error) bool) {
-		for start, err := after, invalid; ; {
-			var found page
-			if err == nil {
-				found, err = next(start)
-			}
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			for _, item := range found.GetItems() {
-				if !yield(decode(item), nil) {
-					return
-				}
-			}
-			if start = found.GetLastEvaluatedKey(); start == nil {
-				return
-			}
-		}
-	}
-}
-
-// Query yields all items that match, read page by page.
-func (t *Table) Query(ctx context.Context, keyCondition string, how Read) Items {
-	var e encoder
-	after, values, isForward := e.item(how.After), e.values(how.Values), !how.Descending
-	return pages(after, e.err, func(start *v1.Item) (page, error) {
-		answer, request := &v1.QueryResponse{}, &v1.QueryRequest{
-			TableName: t.name, KeyConditionExpression: &keyCondition, ScanIndexForward: &isForward, ExclusiveStartKey: start,
-			FilterExpression: optional(how.Filter), ProjectionExpression: optional(how.Projection), IndexName: optional(how.Index),
-			ExpressionAttributeValues: values, ExpressionAttributeNames: how.Names,
-			ConsistentRead: how.isConsistent(), Limit: optional(uint32(how.PageSize)),
-		}
-		return answer, t.nodes.call(ctx, "Items/Query", request, answer, read, nil)
-	})
-}
-
-// Scan yields all items that match, read page by page.
-func (t *Table) Scan(ctx context.Context, options ...Read) Items {
-	var e encoder
-	how := only(&e, options)
-	after, values, segment := e.item(how.After), e.values(how.Values), uint32(how.Segment)
-	return pages(after, e.err, func(start *v1.Item) (page, error) {
-		answer, request := &v1.ScanResponse{}, &v1.ScanRequest{
-			TableName: t.name, TotalSegments: optional(uint32(how.Segments)), ExclusiveStartKey: start,
-			FilterExpression: optional(how.Filter), ProjectionExpression: optional(how.Projection), IndexName: optional(how.Index),
-			ExpressionAttributeValues: values, ExpressionAttributeNames: how.Names,
-			ConsistentRead: how.isConsistent(), Limit: optional(uint32(how.PageSize)),
-		}
-		if how.Segments > 0 {
-			request.Segment = &segment
-		}
-		return answer, t.nodes.call(ctx, "Items/Scan", request, answer, read, nil)
-	})
-}
-
 // inChunks stops at the first error.
 func inChunks[T any](values []T, size int, use func([]T) error) (err error) {
 	for ; len(values) > 0 && err == nil; values = values[size:] {

@@ -13,12 +13,15 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"watertable/internal/link"
 	v1 "watertable/v1"
 )
 
 const (
+	nodesHeader    = "watertable-nodes"
+	healthCheck    = "/grpc.health.v1.Health/Check"
 	attemptMax     = 5 * time.Second
 	routesLifetime = 10 * time.Second
 	// How long a leader has to show that it can be reached from here, and how long it is avoided otherwise.
@@ -33,7 +36,7 @@ type routes struct {
 
 type nodes struct {
 	options   Options
-	addresses []string
+	addresses *addresses
 	binding   *link.Binding
 
 	mutex        sync.Mutex
@@ -41,9 +44,11 @@ type nodes struct {
 	routes       map[string]routes
 	reached      map[string]bool
 	avoidedUntil map[string]time.Time
-	turn         int
 	hasConnected bool
 	isClosed     bool
+	// closing is closed with the client. Loops of Process hold the connections until they have stopped.
+	closing chan struct{}
+	holders int
 }
 
 // target names the table and the key whose leader should get a call.
@@ -58,16 +63,65 @@ func (n *nodes) locked(change func()) {
 	change()
 }
 
-// address is that of the node in use.
-func (n *nodes) address() (address string) {
-	n.locked(func() { address = n.addresses[n.turn%len(n.addresses)] })
+// close does not wait for holders, because one of their handlers may call it.
+func (n *nodes) close() {
+	n.locked(func() {
+		if !n.isClosed {
+			close(n.closing)
+		}
+		n.isClosed = true
+		n.disconnectIfClosed()
+	})
+}
+
+// hold keeps the connections open until release is called.
+func (n *nodes) hold() (release func()) {
+	n.locked(func() { n.holders++ })
+	return func() {
+		n.locked(func() {
+			n.holders--
+			n.disconnectIfClosed()
+		})
+	}
+}
+
+// disconnectIfClosed needs the mutex.
+func (n *nodes) disconnectIfClosed() {
+	if n.isClosed && n.holders == 0 {
+		for _, connection := range n.connections {
+			connection.Close()
+		}
+	}
+}
+
+// choose returns the address of the node in use.
+func (n *nodes) choose(ctx context.Context) string {
+	// Any cluster may listen at an address that the former cluster has named.
+	onlySeeds := n.binding.HasLeft()
+	if address := n.addresses.inUse(); address != "" && (!onlySeeds || contains(n.addresses.seeds, address)) {
+		return address
+	}
+	address := n.addresses.rotate(onlySeeds)
+	// A write to an address that is out of reach would time out, and so become unknown.
+	if !contains(n.addresses.seeds, address) && n.attempt(ctx, address, healthCheck, &emptypb.Empty{}, &emptypb.Empty{}, probeMax) != nil {
+		address = n.addresses.rotate(true)
+	}
+	n.addresses.use(address)
 	return address
+}
+
+// withDiscovery has a call ask for the cluster's nodes, if that is due.
+func (n *nodes) withDiscovery(ctx context.Context) context.Context {
+	if !n.addresses.isDiscoveryDue() {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, nodesHeader, "?")
 }
 
 func (n *nodes) connection(address string) (connection *grpc.ClientConn, err error) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if n.isClosed {
+	if n.isClosed && n.holders == 0 {
 		return nil, errClosed
 	}
 	if connection = n.connections[address]; connection == nil {
@@ -90,9 +144,7 @@ func (n *nodes) judge(address string, err error, isUnsent bool) (failed *failure
 		n.reached[address] = true
 	} else if !failed.isRejection() && !failed.isBusy() {
 		delete(n.reached, address)
-		if address == n.addresses[n.turn%len(n.addresses)] {
-			n.turn++
-		}
+		n.addresses.leave(address)
 	}
 	return failed
 }
@@ -100,7 +152,7 @@ func (n *nodes) judge(address string, err error, isUnsent bool) (failed *failure
 // pause waits before the next attempt. It returns false if there is to be none.
 func (n *nodes) pause(ctx context.Context, attempt int, deadline time.Time) bool {
 	findsNobody, duration := false, pauseBefore(attempt)
-	n.locked(func() { findsNobody = !n.hasConnected && attempt >= len(n.addresses)+5 })
+	n.locked(func() { findsNobody = !n.hasConnected && attempt >= len(n.addresses.seeds)+5 })
 	if findsNobody || time.Until(deadline) <= duration {
 		return false
 	}
@@ -122,13 +174,17 @@ func (n *nodes) repeat(ctx context.Context, step func() (again bool, err error))
 	}
 }
 
-func (n *nodes) attempt(ctx context.Context, address, method string, request, response any, limit time.Duration) *failure {
+func (n *nodes) attempt(ctx context.Context, address, path string, request, response any, limit time.Duration) *failure {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var other peer.Peer // it is set once the call has a connection
+	var header metadata.MD
 	connection, err := n.connection(address)
 	if err == nil {
-		err = connection.Invoke(ctx, "/watertable.v1."+method, request, response, grpc.Peer(&other))
+		err = connection.Invoke(n.withDiscovery(ctx), path, request, response, grpc.Peer(&other), grpc.Header(&header))
+	}
+	if err == nil {
+		n.addresses.discover(header.Get(nodesHeader))
 	}
 	return n.judge(address, err, other.Addr == nil)
 }
@@ -137,7 +193,7 @@ func (n *nodes) attempt(ctx context.Context, address, method string, request, re
 func (n *nodes) leader(ctx context.Context, of *target) string {
 	describe := func(address string) *v1.TableDescription {
 		answer := &v1.DescribeTableResponse{}
-		n.attempt(ctx, address, "Tables/DescribeTable", &v1.DescribeTableRequest{TableName: of.table}, answer, probeMax)
+		n.attempt(ctx, address, "/watertable.v1.Tables/DescribeTable", &v1.DescribeTableRequest{TableName: of.table}, answer, probeMax)
 		return answer.Table
 	}
 	var known routes
@@ -150,8 +206,11 @@ func (n *nodes) leader(ctx context.Context, of *target) string {
 		}
 	})
 	if isOld {
-		known.table = describe(n.address())
+		known.table = describe(n.choose(ctx))
 		n.locked(func() { n.routes[of.table] = known })
+	}
+	if n.binding.HasLeft() {
+		return n.choose(ctx)
 	}
 	leader := leaderOf(known.table, of.key)
 	n.locked(func() {
@@ -167,7 +226,7 @@ func (n *nodes) leader(ctx context.Context, of *target) string {
 	if isReached {
 		return leader
 	}
-	return n.address()
+	return n.choose(ctx)
 }
 
 func newKey() string {
@@ -187,7 +246,7 @@ func (n *nodes) call(ctx context.Context, method string, request, response any, 
 	}
 	key, isInDoubt := "", false
 	for attempt := 1; ; attempt++ {
-		address, own := n.address(), ctx
+		address, own := n.choose(ctx), ctx
 		if to != nil && attempt == 1 {
 			address = n.leader(ctx, to)
 		}
@@ -197,7 +256,7 @@ func (n *nodes) call(ctx context.Context, method string, request, response any, 
 			}
 			own = metadata.AppendToOutgoingContext(ctx, "idempotency-key", key, "attempt", strconv.Itoa(attempt))
 		}
-		failed := n.attempt(own, address, method, request, response, limit)
+		failed := n.attempt(own, address, "/watertable.v1."+method, request, response, limit)
 		if failed == nil {
 			return nil
 		}

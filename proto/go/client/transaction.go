@@ -51,6 +51,17 @@ func (t *Transaction) Acknowledge(batch *Batch) *Transaction {
 	return t
 }
 
+// acknowledging returns a copy that also acknowledges the batch.
+func (t *Transaction) acknowledging(batch *Batch) *Transaction {
+	whole := &Transaction{encoder: t.encoder, writes: t.writes}
+	for _, other := range t.batches {
+		if other != batch {
+			whole.batches = append(whole.batches, other)
+		}
+	}
+	return whole.Acknowledge(batch)
+}
+
 // outcomeOf tells whether a transaction has only met others, and its error.
 func outcomeOf(reasons []*v1.CancellationReason) (isConflict bool, err error) {
 	if len(reasons) == 0 {

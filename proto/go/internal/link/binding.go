@@ -33,6 +33,16 @@ func NewBinding(addresses []string) *Binding {
 	return bound
 }
 
+// HasLeft tells whether the client has left its cluster, and has no other yet. Only a given address may then name one.
+func (b *Binding) HasLeft() bool {
+	b.mutex.Lock()
+	defer b.mutex.Unlock()
+	return b.hasLeft()
+}
+
+// hasLeft needs the mutex.
+func (b *Binding) hasLeft() bool { return b.cluster == "" && len(b.strangers) > 0 }
+
 // name adds the cluster to a call, once it is known.
 func (b *Binding) name(ctx context.Context) context.Context {
 	b.mutex.Lock()
@@ -59,6 +69,9 @@ func (b *Binding) admits(address string, answer metadata.MD) bool {
 	}
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
+	if b.hasLeft() && !b.addresses[address] {
+		return false
+	}
 	if b.cluster == "" || strings.HasPrefix(named[0]+".", b.cluster+".") {
 		b.cluster = named[0]
 		for stranger := range b.strangers {
@@ -66,7 +79,11 @@ func (b *Binding) admits(address string, answer metadata.MD) bool {
 		}
 		return true
 	}
-	if b.strangers[address] = true; len(b.strangers) == len(b.addresses) {
+	// Addresses that the client has only learned do not count.
+	if b.addresses[address] {
+		b.strangers[address] = true
+	}
+	if len(b.strangers) == len(b.addresses) {
 		b.cluster = ""
 	}
 	return false

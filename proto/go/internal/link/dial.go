@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 )
@@ -42,9 +43,13 @@ func Dial(address, accessKey string, secure *tls.Config, bound *Binding) (*grpc.
 	if secure != nil {
 		transport = grpc.WithTransportCredentials(credentials.NewTLS(secure))
 	}
+	pauses := backoff.DefaultConfig
+	pauses.MaxDelay = time.Second
 	how := []grpc.DialOption{
-		transport, grpc.WithBackoffMaxDelay(time.Second), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32 << 20)),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		transport, grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32 << 20)),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pauses, MinConnectTimeout: 5 * time.Second}),
+		// A frozen node is left within 13 seconds. gRPC allows no shorter Time.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
 	}
 	if id, secret, _ := strings.Cut(accessKey, ":"); id != "" {
 		how = append(how, grpc.WithPerRPCCredentials(signer{address, id, secret}))
