@@ -73,6 +73,15 @@ def start(cluster):
         yield start
 
 
+@pytest.fixture
+def start_plain():
+    """Starts agents without TLS and keys, for nodes that a test starts itself."""
+    with contextlib.ExitStack() as stack:
+        yield lambda language, addresses: stack.enter_context(
+            contextlib.closing(Agent(language, "", "", addresses, 30))
+        )
+
+
 @pytest.fixture(params=AGENTS)
 def language(request):
     return request.param

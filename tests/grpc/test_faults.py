@@ -52,6 +52,21 @@ def test_a_consumer_that_saves_positions_learns_of_an_interruption(cluster, star
     cluster.level()
 
 
+def test_a_program_that_resumes_at_its_saved_position_replaces_its_former_member(cluster, agent, start):
+    table = create(agent, stream=True)
+    saving = {"name": "saver", "acknowledge": True, "positions": True}
+    agent("put", **table, item=item("a", 1))
+    position = agent("consume", **table, **saving, count=1)["position"]
+    former = start(agent.language)
+    former.send("consume", **table, **saving, count=10**6)
+    until("it has joined", lambda: cluster.json("consumer", "list", table["table"])[0]["members"])
+    former.process.send_signal(signal.SIGSTOP)
+    agent("put", **table, item=item("a", 2))
+    assert numbers(agent("consume", **table, **saving, count=1, position=position)["items"]) == [2]
+    former.process.send_signal(signal.SIGCONT)
+    assert former.receive()["error"] == "Rejected", "after Unavailable, it would replace the other in turn"
+
+
 def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
     addresses = [node.address for node in reversed(cluster.nodes)]
     table = create(start("rust"), stream=True)

@@ -10,7 +10,9 @@ import (
 	"io"
 	"log"
 	"os"
+	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"watertable/client"
@@ -40,6 +42,17 @@ type call struct {
 	Partitions, Count                                                int
 	PageSize                                                         int `json:"page_size"`
 	Stream, Acknowledge, Positions                                   bool
+
+	Cursor, Totals                            string
+	Workers, Credit, Millis, Poison, Failures int
+	Transactions                              bool
+	FirstMillis                               int    `json:"first_millis"`
+	AbsenceMillis                             int    `json:"absence_millis"`
+	AcknowledgeEvery                          int    `json:"acknowledge_every"`
+	StopAt                                    int    `json:"stop_at"`
+	OnError                                   string `json:"on_error"`
+	UntilIdle                                 bool   `json:"until_idle"`
+	SkipGaps                                  bool   `json:"skip_gaps"`
 }
 
 func each[T, U any](values []T, convert func(T) U) []U {
@@ -211,6 +224,107 @@ func consume(ctx context.Context, table *client.Table, start client.Start, c cal
 	return items, position, nil
 }
 
+func numbersIn(batch *client.Batch) []int {
+	return each(batch.Changes, func(change client.Change) int { return must(strconv.Atoi(string(change.New["n"].(client.Number)))) })
+}
+
+func has(numbers []int, wanted int) bool {
+	for _, number := range numbers {
+		if number == wanted {
+			return true
+		}
+	}
+	return false
+}
+
+func sleep(millis int) { time.Sleep(time.Duration(millis) * time.Millisecond) }
+
+// process is described in test_process.py.
+func process(ctx context.Context, table *client.Table, c call) (any, error) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var mutex sync.Mutex
+	calls := []map[string]any{}
+	poison := errors.New("poison")
+	handle := func(_ context.Context, batch *client.Batch) error {
+		numbers := numbersIn(batch)
+		noted := map[string]any{"shard": batch.ShardID, "attempt": batch.Attempt, "numbers": numbers, "gap": batch.HasGap, "begun": time.Now().UnixMilli()}
+		millis := c.Millis
+		mutex.Lock()
+		if calls = append(calls, noted); len(calls) == 1 {
+			millis = c.FirstMillis
+		}
+		mutex.Unlock()
+		sleep(millis)
+		noted["ended"] = time.Now().UnixMilli()
+		if has(numbers, c.StopAt) {
+			stop()
+		}
+		if has(numbers, c.Poison) && batch.Attempt <= c.Failures {
+			if batch.Attempt == 2 {
+				panic(poison) // it must count like an error
+			}
+			return poison
+		}
+		return nil
+	}
+	count := func(ctx context.Context, batch *client.Batch) (*client.Transaction, error) {
+		with := client.With{Values: client.Item{":n": len(batch.Changes)}}
+		return new(client.Transaction).Update(c.Totals, client.Item{"id": "total"}, "ADD n :n", with), handle(ctx, batch)
+	}
+	how := client.Process{Consume: client.Consume{Credit: c.Credit, SkipGaps: c.SkipGaps}, Workers: c.Workers, UntilIdle: c.UntilIdle}
+	how.OnError = func(error, *client.Batch) client.Decision {
+		return map[string]client.Decision{"skip": client.Skip, "stop": client.Stop}[c.OnError]
+	}
+	var err error
+	if c.Transactions {
+		err = table.ProcessTransactions(ctx, c.Name, how, count)
+	} else {
+		err = table.Process(ctx, c.Name, how, handle)
+	}
+	if err == poison {
+		return map[string]any{"calls": calls, "failed": true}, nil
+	}
+	return map[string]any{"calls": calls, "failed": false}, err
+}
+
+// ownLoop is described in test_own_loop.py.
+func ownLoop(ctx context.Context, table *client.Table, c call) (any, error) {
+	consumer, err := table.Consume(ctx, c.Name, client.Consume{Credit: c.Credit})
+	if err != nil {
+		return nil, err
+	}
+	defer consumer.Close()
+	batches := [][]int{}
+	var count, timeouts, unacknowledged int
+	for count < c.Count {
+		wait, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
+		batch, err := consumer.NextContext(wait)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) {
+			timeouts++
+			sleep(c.AbsenceMillis)
+			continue
+		} else if err == io.EOF {
+			break
+		} else if err != nil {
+			return nil, err
+		}
+		batches = append(batches, numbersIn(batch))
+		sleep(c.Millis)
+		count += len(batch.Changes)
+		if unacknowledged += len(batch.Changes); unacknowledged >= c.AcknowledgeEvery {
+			batch.Acknowledge()
+			unacknowledged = 0
+		}
+	}
+	return map[string]any{"batches": batches, "timeouts": timeouts}, nil
+}
+
+func page(found client.Page, err error) (any, error) {
+	return map[string]any{"items": each(found.Items, shown), "cursor": found.Cursor}, err
+}
+
 func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 	var key item
 	var keyText string
@@ -221,6 +335,15 @@ func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 		stream := map[bool]client.View{true: client.NewImage}[c.Stream]
 		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions})
 		return nil, err
+	case "page":
+		if c.Expression == "" {
+			return page(table.ScanPage(ctx, c.Cursor, client.Read{PageSize: c.PageSize}))
+		}
+		return page(table.QueryPage(ctx, c.Expression, c.Cursor, client.Read{Values: with.Values, PageSize: c.PageSize}))
+	case "process":
+		return process(ctx, table, c)
+	case "own_loop":
+		return ownLoop(ctx, table, c)
 	case "resolved":
 		return resolved(ctx, table)
 	case "list":
@@ -279,9 +402,12 @@ func must[T any](result T, err error) T {
 }
 
 func main() {
-	authorities := x509.NewCertPool()
-	authorities.AppendCertsFromPEM(must(os.ReadFile(os.Args[2])))
-	options := client.Options{AccessKey: os.Args[1], TLS: &tls.Config{RootCAs: authorities}, Timeout: must(time.ParseDuration(os.Args[4] + "s"))}
+	options := client.Options{AccessKey: os.Args[1], Timeout: must(time.ParseDuration(os.Args[4] + "s"))}
+	if os.Args[2] != "" {
+		authorities := x509.NewCertPool()
+		authorities.AppendCertsFromPEM(must(os.ReadFile(os.Args[2])))
+		options.TLS = &tls.Config{RootCAs: authorities}
+	}
 	db := must(client.New(options, strings.Split(os.Args[3], ",")...))
 	for calls := json.NewDecoder(os.Stdin); calls.More(); {
 		var c call

@@ -2,6 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Decimal, Transaction, WatertableError } from "watertable/client";
 
 const mapValues = (object, convert) =>
@@ -74,8 +75,71 @@ async function resolved(table) {
     return [followed.map(Number), consumed.map(Number)];
 }
 
+const numbersIn = (batch) => batch.changes.map((change) => change.new.n);
+
+/** See test_process.py. */
+async function processAll(table, call) {
+    const calls = [];
+    const stop = new AbortController();
+    const poison = new Error("poison");
+    async function handler(batch) {
+        const numbers = numbersIn(batch);
+        const noted = { shard: batch.shardId, attempt: batch.attempt, numbers, gap: batch.hasGap, begun: Date.now() };
+        await sleep(calls.push(noted) === 1 ? call.first_millis : call.millis);
+        noted.ended = Date.now();
+        if (numbers.includes(call.stop_at)) stop.abort();
+        if (numbers.includes(call.poison) && batch.attempt <= call.failures) throw poison;
+        if (!call.transactions) return undefined;
+        return new Transaction().update(call.totals, { id: "total" }, "ADD n :n", { values: { ":n": numbers.length } });
+    }
+    const { workers, credit, transactions, until_idle: untilIdle, skip_gaps: skipGaps } = call;
+    const options = { workers, credit, transactions, untilIdle, skipGaps, signal: stop.signal };
+    try {
+        await table.process(call.name, handler, { ...options, onError: () => call.on_error });
+        return { calls, failed: false };
+    } catch (error) {
+        if (error !== poison) throw error;
+        return { calls, failed: true };
+    }
+}
+
+/** See test_own_loop.py. */
+async function ownLoop(table, call) {
+    const consumer = await table.consume(call.name, { credit: call.credit });
+    const batches = [];
+    let timeouts = 0;
+    let unacknowledged = 0;
+    while (batches.flat().length < call.count) {
+        const next = await consumer.next({ timeoutMillis: 20 }).catch((error) => {
+            if (error.name !== "TimeoutError") throw error;
+        });
+        if (!next) {
+            timeouts++;
+            await sleep(call.absence_millis);
+            continue;
+        }
+        if (next.done) break;
+        batches.push(numbersIn(next.value));
+        await sleep(call.millis);
+        unacknowledged += next.value.changes.length;
+        if (unacknowledged >= call.acknowledge_every) {
+            next.value.acknowledge();
+            unacknowledged = 0;
+        }
+    }
+    await consumer.close();
+    return { batches, timeouts };
+}
+
+async function page(table, { expression, values, page_size: limit, cursor }) {
+    const found = await (expression
+        ? table.queryPage(expression, { values: natives(values), limit, cursor })
+        : table.scanPage({ limit, cursor }));
+    return { items: found.items.map(shown), cursor: found.cursor ?? "" };
+}
+
 const [accessKey, ca, addresses, seconds] = process.argv.slice(2);
-const client = new Client(addresses, { accessKey, ca: readFileSync(ca), timeoutMillis: seconds * 1000 });
+const client = new Client(addresses, { accessKey, ca: ca && readFileSync(ca), timeoutMillis: seconds * 1000 });
 
 async function answer(call) {
     const { table: name, key, expression, page_size: pageSize } = call;
@@ -83,6 +147,9 @@ async function answer(call) {
     const options = { condition: call.condition, values: natives(call.values) };
     const calls = {
         create: async () => void (await client.createTable(name, { ...call, stream: call.stream && "NEW_IMAGE" })),
+        page: () => page(table, call),
+        process: () => processAll(table, call),
+        own_loop: () => ownLoop(table, call),
         resolved: () => resolved(table),
         list: () => client.listTables(),
         describe: () => table.describe().then(({ partitions, stream }) => ({ partitions, stream: Boolean(stream) })),

@@ -7,6 +7,8 @@ import inspect
 import json
 import pathlib
 import sys
+import threading
+import time
 from decimal import Decimal
 
 import watertable.client.aio
@@ -102,7 +104,73 @@ async def resolved(table):
         batch.acknowledge()
         if batch.resolved:
             break
-    return [[round(time.timestamp() * 1000) for time in times] for times in (followed, consumed)]
+    return [[round(moment.timestamp() * 1000) for moment in times] for times in (followed, consumed)]
+
+
+def numbers_in(batch):
+    return [int(change.new["n"]) for change in batch.changes]
+
+
+async def process(client, table, call):
+    """See test_process.py."""
+    calls, stop = [], threading.Event()
+
+    def begin(batch):
+        noted = {"shard": batch.shard_id, "attempt": batch.attempt, "numbers": numbers_in(batch), "gap": batch.has_gap}
+        noted["begun"] = time.time() * 1000
+        calls.append(noted)
+        return noted, call["first_millis" if len(calls) == 1 else "millis"] / 1000
+
+    def end(noted):
+        noted["ended"] = time.time() * 1000
+        if call["stop_at"] in noted["numbers"]:
+            stop.set()
+        if call["poison"] in noted["numbers"] and noted["attempt"] <= call["failures"]:
+            raise OSError("poison")
+        if call["transactions"]:
+            count = {":n": len(noted["numbers"])}
+            return api.Transaction().update(call["totals"], {"id": "total"}, "ADD n :n", values=count)
+
+    def handle_blocking(batch):
+        noted, seconds = begin(batch)
+        time.sleep(seconds)
+        return end(noted)
+
+    async def handle_async(batch):
+        noted, seconds = begin(batch)
+        await asyncio.sleep(seconds)
+        return end(noted)
+
+    handler = handle_blocking if isinstance(client, api.Client) else handle_async
+    options = {name: call[name] for name in ("workers", "until_idle", "credit", "transactions", "skip_gaps")}
+    try:
+        await done(table.process(call["name"], handler, on_error=lambda *_: call["on_error"], stop=stop, **options))
+    except OSError:
+        return {"calls": calls, "failed": True}
+    return {"calls": calls, "failed": False}
+
+
+async def own_loop(table, call):
+    """See test_own_loop.py."""
+    consumer = await done(table.consume(call["name"], credit=call["credit"]))
+    batches, timeouts, unacknowledged = [], 0, 0
+    while sum(map(len, batches)) < call["count"]:
+        try:
+            batch = await done(consumer.next(timeout=0.02))
+        except TimeoutError:
+            timeouts += 1
+            await asyncio.sleep(call["absence_millis"] / 1000)
+            continue
+        if not batch:
+            break
+        batches.append(numbers_in(batch))
+        await asyncio.sleep(call["millis"] / 1000)
+        unacknowledged += len(batch.changes)
+        if unacknowledged >= call["acknowledge_every"]:
+            batch.acknowledge()
+            unacknowledged = 0
+    await done(consumer.close())
+    return {"batches": batches, "timeouts": timeouts}
 
 
 async def answer(client, call):
@@ -155,6 +223,17 @@ async def answer(client, call):
             await done(client.commit(transaction))
         case "transact_get":
             return list(map(shown, await done(client.transact_get([(name, natives(key)) for key in keys]))))
+        case "page" if "expression" in call:
+            page = {"limit": call["page_size"], "cursor": call["cursor"]}
+            page = await done(table.query_page(call["expression"], values=options["values"], **page))
+            return {"items": list(map(shown, page.items)), "cursor": page.cursor or ""}
+        case "page":
+            page = await done(table.scan_page(limit=call["page_size"], cursor=call["cursor"]))
+            return {"items": list(map(shown, page.items)), "cursor": page.cursor or ""}
+        case "process":
+            return await process(client, table, call)
+        case "own_loop":
+            return await own_loop(table, call)
         case "resolved":
             return await resolved(table)
         case _:
@@ -163,7 +242,8 @@ async def answer(client, call):
 
 async def main(kind, access_key, ca, addresses, timeout):
     connect = api.Client if kind == "blocking" else watertable.client.aio.Client
-    client = connect(addresses, access_key=access_key, ca=pathlib.Path(ca).read_bytes(), timeout=float(timeout))
+    authorities = pathlib.Path(ca).read_bytes() if ca else None
+    client = connect(addresses, access_key=access_key, ca=authorities, timeout=float(timeout))
     while line := await asyncio.to_thread(sys.stdin.readline):
         try:
             result = {"ok": await answer(client, json.loads(line))}

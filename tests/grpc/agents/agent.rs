@@ -2,16 +2,25 @@
 
 #![expect(clippy::unwrap_used, reason = "it is a test")]
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::{Stream, TryStreamExt};
 use serde_json::{Value, json};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use watertable::{
     client::{
-        BatchGet, BatchWrite, Client, Consumed, ConsumerStart, Delivery, Error, Expression, Kind, NewTable,
-        OpenConsumer, Options, Page, Query, ReturnValues, Scan, SequenceNumber, Start, StreamViewType,
-        WriteOptions,
+        BatchGet, BatchWrite, Client, Consumed, ConsumedBatch, ConsumerStart, Delivery, Error, Expression,
+        Kind, NewTable, OnError, OpenConsumer, Options, Page, ProcessError, Query, ReturnValues, Scan,
+        SequenceNumber, Start, StreamViewType, WriteOptions,
     },
     model::{AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName},
     rpc::Authorities,
@@ -154,6 +163,103 @@ async fn consume(client: &Client, table: &TableName, call: &Value) -> Result<Val
     Ok(json!({ "items": items, "position": position }))
 }
 
+fn numbers_in(batch: &ConsumedBatch) -> Vec<i64> {
+    let number_in = |item: &Item| match item.get("n") {
+        Some(AttributeValue::N(number)) => number.to_i64().unwrap(),
+        other => panic!("n is no number: {other:?}"),
+    };
+    batch.records.iter().map(|record| number_in(record.new_image.as_ref().unwrap())).collect()
+}
+
+fn millis(call: &Value, name: &str) -> Duration {
+    Duration::from_millis(call[name].as_u64().unwrap())
+}
+
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
+}
+
+fn joining(table: &TableName, call: &Value) -> OpenConsumer {
+    OpenConsumer {
+        table_name: table.to_string(),
+        name: call["name"].as_str().unwrap().to_owned(),
+        credit: call["credit"].as_u64().unwrap_or(0) as u32,
+        transactions: call["transactions"] == true,
+        until_idle: call["until_idle"] == true,
+        ..Default::default()
+    }
+}
+
+/// See `test_process.py`.
+async fn process(client: &Client, table: &TableName, call: &Value) -> Result<Value, Error> {
+    let calls = &RefCell::new(Vec::new());
+    let stop = &Arc::new(Notify::new());
+    let handler = |batch: Arc<ConsumedBatch>| async move {
+        let numbers = numbers_in(&batch);
+        let at = calls.borrow().len();
+        calls.borrow_mut().push(json!({
+            "shard": batch.shard_id, "attempt": batch.attempt, "numbers": numbers, "gap": batch.gap, "begun": now_ms(),
+        }));
+        sleep(millis(call, if at == 0 { "first_millis" } else { "millis" })).await;
+        calls.borrow_mut()[at]["ended"] = now_ms().into();
+        let has = |name: &str| numbers.contains(&call[name].as_i64().unwrap());
+        if has("stop_at") {
+            stop.notify_one();
+        }
+        if has("poison") && Some(batch.attempt.into()) <= call["failures"].as_u64() {
+            return Err("poison".into());
+        }
+        Ok((call["transactions"] == true).then(|| {
+            let totals = TableName::parse(call["totals"].as_str().unwrap()).unwrap();
+            let add =
+                Expression::new("ADD n :n").value(":n", AttributeValue::N((numbers.len() as u64).into()));
+            client.transaction().update(&totals, &native(&json!({ "id": { "S": "total" } })), add, None)
+        }))
+    };
+    let decision = match call["on_error"].as_str() {
+        Some("skip") => OnError::Skip,
+        Some("stop") => OnError::Stop,
+        _ => OnError::Retry,
+    };
+    let processor = client.process(joining(table, call)).workers(call["workers"].as_u64().unwrap() as usize);
+    let processor = if call["skip_gaps"] == true { processor.skip_gaps() } else { processor };
+    let processor = processor.on_error(move |_, _| decision).stop_on(stop.clone().notified_owned());
+    match processor.run(handler).await {
+        Err(ProcessError::Client(error)) => Err(error),
+        Err(ProcessError::Gap) => Ok(json!({ "error": "Gap" })),
+        ended => Ok(json!({ "calls": calls.take(), "failed": ended.is_err() })),
+    }
+}
+
+/// See `test_own_loop.py`.
+async fn own_loop(client: &Client, table: &TableName, call: &Value) -> Result<Value, Error> {
+    let mut consumption = client.consume(joining(table, call)).await?;
+    let mut batches: Vec<Vec<i64>> = Vec::new();
+    let mut timeouts = 0;
+    let mut unacknowledged = 0;
+    while Some(batches.concat().len() as u64) < call["count"].as_u64() {
+        let Ok(next) = timeout(Duration::from_millis(20), consumption.next()).await else {
+            timeouts += 1;
+            sleep(millis(call, "absence_millis")).await;
+            continue;
+        };
+        let batch = match next? {
+            Some(Consumed::Batch(batch)) if !batch.records.is_empty() => batch,
+            Some(_) => continue,
+            None => break,
+        };
+        batches.push(numbers_in(&batch));
+        sleep(millis(call, "millis")).await;
+        unacknowledged += batch.records.len() as u64;
+        if Some(unacknowledged) >= call["acknowledge_every"].as_u64() {
+            consumption.acknowledge(&batch).await;
+            unacknowledged = 0;
+        }
+    }
+    consumption.close().await;
+    Ok(json!({ "batches": batches, "timeouts": timeouts }))
+}
+
 async fn of_table(client: &Client, table: &TableName, call: &Value) -> Result<Value, Error> {
     let timeout = Duration::from_secs(30);
     match call["call"].as_str().unwrap() {
@@ -183,6 +289,8 @@ async fn of_table(client: &Client, table: &TableName, call: &Value) -> Result<Va
         }
         "drop" => drop(client.delete_table(table).await?),
         "stream_off" => drop(client.update_stream(table, None).await?),
+        "process" => return process(client, table, call).await,
+        "own_loop" => return own_loop(client, table, call).await,
         "resolved" => return resolved(client, table).await,
         "changes" => return follow(client, table, call).await,
         _ => return consume(client, table, call).await,
@@ -274,13 +382,14 @@ async fn main() {
     };
     let options = Options {
         credentials: access_key.parse().ok(),
-        authorities: Authorities::from_pem(&std::fs::read(ca).unwrap()),
+        authorities: std::fs::read(ca).ok().and_then(|pem| Authorities::from_pem(&pem)),
         deadline: Duration::from_secs(seconds.parse().unwrap()),
         ..Options::default()
     };
     let client = Client::connect(addresses.split(',').map(str::to_owned).collect(), options).unwrap();
     for line in std::io::stdin().lines() {
         match answer(&client, &serde_json::from_str(&line.unwrap()).unwrap()).await {
+            Ok(result) if result["error"].is_string() => println!("{result}"),
             Ok(result) => println!("{}", json!({ "ok": result })),
             Err(error) => println!("{}", json!({ "error": kind_of(&error), "message": error.to_string() })),
         }
