@@ -1,6 +1,6 @@
 // A node of Watertable for tests. index.d.cts documents it.
 
-const { spawn } = require("node:child_process");
+const { execFileSync, spawn } = require("node:child_process");
 const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const { createServer } = require("node:http");
@@ -12,6 +12,40 @@ const { json } = require("node:stream/consumers");
 /** @typedef {import("./index.d.cts").Options} Options */
 
 const program = join(__dirname, "watertable");
+
+/**
+ * Leads AWS's SDKs and Watertable's client to an endpoint, with keys that AWS would refuse.
+ * @param {string} endpoint
+ */
+function setEnvironment(endpoint) {
+    // The SDK prefers a profile to the keys below.
+    for (const name of ["AWS_PROFILE", "AWS_SESSION_TOKEN"]) delete process.env[name];
+    Object.assign(process.env, {
+        AWS_ENDPOINT_URL_DYNAMODB: endpoint,
+        AWS_ENDPOINT_URL_DYNAMODB_STREAMS: endpoint,
+        // A configuration file can tell the SDK to ignore the two above.
+        AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: "false",
+        AWS_ACCESS_KEY_ID: "test",
+        AWS_SECRET_ACCESS_KEY: "test",
+        AWS_REGION: process.env.AWS_REGION ?? "us-east-1",
+        WATERTABLE_TEST_ENDPOINT: endpoint,
+    });
+}
+
+/** The port that the variables name before a node runs, and whether a node has it now. */
+const announced = { port: 0, isTaken: false };
+
+/** Sets the variables at once, for a node that starts later. Only another process can find a free port without waiting. */
+function announce() {
+    const findPort = `const server = require("node:net").createServer().listen(0, "127.0.0.1", () => {
+        process.stdout.write(String(server.address().port));
+        server.close();
+    });`;
+    announced.port ||= Number(
+        execFileSync(process.execPath, ["-e", findPort], { env: { ...process.env, NODE_OPTIONS: "" } }),
+    );
+    if (!announced.isTaken) setEnvironment(`http://127.0.0.1:${announced.port}`);
+}
 
 class Node {
     #options;
@@ -45,12 +79,14 @@ class Node {
         this.#options = options;
     }
 
-    async start() {
+    /** @param {{ port?: number }} options */
+    async start({ port: nodePort } = {}) {
         await once(this.#functions.listen(0, "127.0.0.1"), "listening");
         const { port } = /** @type {import("node:net").AddressInfo} */ (this.#functions.address());
         const url = `http://127.0.0.1:${port}`;
         const { template, parameters = {} } = this.#options;
         const words = ["serve", "--testing", "--log", "error,audit=off", "--function-endpoint", url];
+        if (nodePort) words.push("--listen", `127.0.0.1:${nodePort}`);
         if (template) words.push("--apply", template);
         words.push(...Object.entries(parameters).map(([name, value]) => `--parameter=${name}=${value}`));
         const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WATERTABLE_")));
@@ -149,11 +185,23 @@ function useNode(options = {}, hooks = /** @type {object} */ (globalThis)) {
     if (!before || !after || !hooks.afterEach)
         throw new TypeError("there are no global hooks: give those of vitest or node:test");
     const node = new Node(options);
-    before(async () => void (await node.start()));
+    announce();
+    /** @type {string | undefined} The endpoint of another node that was running when this one started. */
+    let outer;
+    before(async () => {
+        outer = announced.isTaken ? process.env.WATERTABLE_TEST_ENDPOINT : undefined;
+        announced.isTaken = true;
+        await node.start({ port: outer ? 0 : announced.port });
+        setEnvironment(node.endpoint);
+    });
     // Jest gives a hook five seconds, and a later reset would hit the next test.
     hooks.afterEach(() => node.waitIdle(4000).finally(() => node.reset()));
-    after(() => node.stop());
+    after(async () => {
+        await node.stop();
+        announced.isTaken = outer !== undefined;
+        if (outer) setEnvironment(outer);
+    });
     return node;
 }
 
-module.exports = { Node, program, useNode };
+module.exports = { Node, announce, program, useNode };

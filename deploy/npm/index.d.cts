@@ -22,7 +22,8 @@ export interface Hooks {
 /** A node of Watertable for tests: in memory, on a free port, and gone when its parent is. */
 export class Node {
     constructor(options?: Options);
-    start(): Promise<this>;
+    /** By default it takes any free port. */
+    start(options?: { port?: number }): Promise<this>;
     /** Its URL, for AWS's SDKs and for Watertable's clients. */
     readonly endpoint: string;
     /** The configuration of a client of AWS's SDK. */
@@ -35,14 +36,20 @@ export class Node {
     function(name: string, handler: Handler): void;
     /** Has the handler called with the table's changes from now on. The table needs a stream. */
     trigger(table: string, handler: Handler): Promise<void>;
-    /** Waits until all triggers have delivered all changes, also those that functions make. Throws what one has thrown. */
+    /** Waits until all triggers have delivered all changes, also those that functions make. Batching windows end at once. Throws what one has thrown. */
     waitIdle(timeoutMillis?: number): Promise<void>;
     /** Deletes all tables, triggers and functions, and applies the template again. */
     reset(): Promise<void>;
     stop(): Promise<void>;
 }
 
-/** A node for the tests of this file, each of which finds nothing but what the template has. By default, the hooks are global. */
+/** Sets the variables that lead AWS's SDKs to the node of `useNode`, before that starts. `watertable-server/setup.js` calls it. */
+export function announce(): void;
+
+/**
+ * A node for the tests of this file, each of which finds nothing but what the template has. By default, the hooks are global.
+ * It sets the variables that lead AWS's SDKs to the node.
+ */
 export function useNode(options?: Options, hooks?: Hooks): Node;
 
 /** The path of the program that this package has brought. */

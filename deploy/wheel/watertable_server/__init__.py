@@ -75,11 +75,28 @@ class _Invocation(http.server.BaseHTTPRequestHandler):
         pass
 
 
+def _environment(endpoint: str) -> dict[str, str]:
+    return {
+        "AWS_ENDPOINT_URL_DYNAMODB": endpoint,
+        "AWS_ENDPOINT_URL_DYNAMODB_STREAMS": endpoint,
+        # A configuration file can tell the SDKs to ignore the two above.
+        "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+        "AWS_ACCESS_KEY_ID": "test",
+        "AWS_SECRET_ACCESS_KEY": "test",
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "WATERTABLE_TEST_ENDPOINT": endpoint,
+    }
+
+
 class Node:
-    """It has the tables and triggers of a template of CloudFormation or SAM, if one is given."""
+    """It has the tables and triggers of a template of CloudFormation or SAM, if one is given. `port` 0: any."""
 
     def __init__(
-        self, template: str | os.PathLike[str] | None = None, parameters: Mapping[str, str] | None = None
+        self,
+        template: str | os.PathLike[str] | None = None,
+        parameters: Mapping[str, str] | None = None,
+        *,
+        port: int = 0,
     ) -> None:
         self._functions, self._lock = _Functions(), threading.Lock()
         command = [
@@ -91,6 +108,7 @@ class Node:
             "--function-endpoint",
             self._functions.url,
         ]
+        command += ["--listen", f"127.0.0.1:{port}"] if port else []
         command += ["--apply", os.fspath(template)] if template else []
         command += [f"--parameter={name}={value}" for name, value in (parameters or {}).items()]
         variables = {name: value for name, value in os.environ.items() if not name.startswith("WATERTABLE_")}
@@ -129,10 +147,8 @@ class Node:
 
     @property
     def environment(self) -> dict[str, str]:
-        """Variables that lead AWS's SDKs to it."""
-        endpoints = dict.fromkeys(["AWS_ENDPOINT_URL_DYNAMODB", "AWS_ENDPOINT_URL_DYNAMODB_STREAMS"], self.endpoint)
-        keys = dict.fromkeys(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], "test")
-        return endpoints | keys | {"AWS_DEFAULT_REGION": "us-east-1"}
+        """Variables that lead AWS's SDKs and Watertable's clients to it."""
+        return _environment(self.endpoint)
 
     def function(self, name: str, function: Function) -> None:
         """Stands in for a function of the template. Until then, its triggers do nothing."""
@@ -147,7 +163,9 @@ class Node:
         self._ask("trigger", table, f"{self._functions.url}/2015-03-31/functions/{name}/invocations")
 
     def wait_idle(self, timeout: float = 30) -> None:
-        """Waits until all changes are delivered, also those that functions make. Raises what a function has raised."""
+        """Waits until all changes are delivered, also those that functions make. Batching windows end at once.
+
+        Raises what a function has raised."""
         self._ask("idle", f"{timeout}s")
         errors, self._functions.errors = self._functions.errors, []
         if errors:

@@ -9,7 +9,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
 };
-use watertable_client::{Client, NewTrigger, StartingPosition, Trigger};
+use watertable_client::{Client, NewTrigger, StartingPosition, Trigger, TriggerChange, TriggerSettings};
 use watertable_sdk::Protocol;
 use watertable_terminal::time::parse_duration;
 
@@ -81,10 +81,46 @@ async fn add_trigger(client: &Client, table: &str, target: &str) -> Result<(), E
     Ok(client.create_trigger(&new).await.map(drop)?)
 }
 
-/// Waits until all triggers have delivered all records. A function may write to a table whose trigger was looked at before,
-/// so they must be the same twice.
+/// Waits until all triggers have delivered all records. Meanwhile they have no batching windows, which could last minutes.
 async fn idle(client: &Client, timeout: &str) -> Result<(), Error> {
     let deadline = Instant::now() + parse_duration(timeout).map_err(Error::Invalid)?;
+    let windows = batching_windows(client).await?;
+    for (trigger_id, _) in &windows {
+        set_batching_window(client, trigger_id, 0).await?;
+    }
+    let waited = wait_until_idle(client, deadline, timeout).await;
+    for (trigger_id, millis) in &windows {
+        set_batching_window(client, trigger_id, *millis).await?;
+    }
+    waited
+}
+
+/// The triggers that have a batching window, each with its length in milliseconds.
+async fn batching_windows(client: &Client) -> Result<Vec<(String, u64)>, Error> {
+    let window_of = |trigger: Trigger| {
+        let millis = trigger.settings?.maximum_batching_window_millis.filter(|millis| *millis > 0)?;
+        Some((trigger.trigger_id, millis))
+    };
+    Ok(client.list_triggers(None).await?.into_iter().filter_map(window_of).collect())
+}
+
+async fn set_batching_window(client: &Client, trigger_id: &str, millis: u64) -> Result<(), Error> {
+    let settings =
+        TriggerSettings { maximum_batching_window_millis: Some(millis), ..TriggerSettings::default() };
+    let change = TriggerChange {
+        trigger_id: trigger_id.to_owned(),
+        settings: Some(settings),
+        ..TriggerChange::default()
+    };
+    match client.update_trigger(&change).await {
+        // A function of the test may have deleted the trigger.
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// A function may write to a table whose trigger was looked at before, so the triggers must be the same twice.
+async fn wait_until_idle(client: &Client, deadline: Instant, timeout: &str) -> Result<(), Error> {
     let is_busy = |it: &&Trigger| it.enabled && it.shards.iter().any(|shard| shard.lag_millis != Some(0));
     let mut idle_before = None;
     loop {
