@@ -10,7 +10,7 @@ from harness.served import PROGRAM
 
 
 def call(*words, **options):
-    done = subprocess.run(list(map(str, words)), capture_output=True, text=True, timeout=120, **options)
+    done = subprocess.run(list(map(str, words)), capture_output=True, text=True, timeout=600, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
 

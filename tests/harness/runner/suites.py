@@ -164,6 +164,11 @@ def applications(examples):
     return {"WATERTABLE_EXAMPLES": to_json(commands), "WATERTABLE_AGENTS": "{}"}
 
 
+def handlers(_):
+    command = tools.node_program(TESTS / "grpc" / "agents" / "handlers.mjs")
+    return {"WATERTABLE_HANDLERS": to_json(command), "WATERTABLE_AGENTS": "{}"}
+
+
 def grpc_pytest(name, variables, *inputs):
     def prepare(_):
         return [tools.python_with_client(), "-m", "pytest", "-q", TESTS / "grpc" / f"test_{name}.py"]
@@ -186,6 +191,10 @@ def grpc_story(name, tags=()):
 def grpc():
     return [
         grpc_pytest("scenarios", agents),
+        grpc_pytest("process", agents),
+        grpc_pytest("handlers", handlers),
+        grpc_pytest("own_loop", agents),
+        grpc_pytest("addresses", agents, "docs/cluster.md"),
         grpc_pytest("faults", agents),
         grpc_pytest("examples", applications, "docs/examples"),
         grpc_story("failover"),
@@ -319,7 +328,7 @@ UNITS = [
     *parts("templates", ["services", "apply"]),
     *parts("templates", ["owners"], tags=(WAITS,)),
     *parts("follow", ["follow", "cutover", "credentials"], tags=(WAITS,)),
-    whole("packages", PACKAGE_INPUTS, tags=(WAITS,)),
+    whole("packages", (*PACKAGE_INPUTS, "proto"), tags=(WAITS,)),
     *parts("undo", ["cases", "histories"]),
     *parts("storage", ["storage", "damage"], tags=(WAITS,)),
     *sinks(),
