@@ -11,6 +11,7 @@ import (
 	"log"
 	"math/rand"
 	"os"
+	"os/signal"
 	"time"
 
 	"watertable/client"
@@ -37,38 +38,30 @@ func place(ctx context.Context, db *client.Client) error {
 	return err
 }
 
+// addUp returns a transaction, which is committed together with the batch's acknowledgement.
+func addUp(_ context.Context, batch *client.Batch) (*client.Transaction, error) {
+	spent := map[string]int{}
+	for _, change := range batch.Changes {
+		var placed order
+		if err := change.New.Into(&placed); err != nil {
+			return nil, err
+		}
+		spent[placed.Customer] += placed.Cents
+	}
+	transaction := new(client.Transaction)
+	for customer, cents := range spent {
+		with := client.With{Values: client.Item{":cents": cents}}
+		transaction.Update("totals", client.Item{"customer": customer}, "ADD spent :cents", with)
+	}
+	return transaction, nil
+}
+
 func count(ctx context.Context, db *client.Client) error {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt)
+	defer stop()
 	// A transaction has at most 100 actions, so a batch must be smaller.
-	how := client.Consume{Transactions: true, Credit: 50, Filters: []string{`{"eventName": ["INSERT"]}`}}
-	consumer, err := db.Table("orders").Consume(ctx, "totals", how)
-	if err != nil {
-		return err
-	}
-	defer consumer.Close()
-	for {
-		batch, err := consumer.Next()
-		if err != nil {
-			return err
-		}
-		spent := map[string]int{}
-		for _, change := range batch.Changes {
-			var placed order
-			if err := change.New.Into(&placed); err != nil {
-				return err
-			}
-			spent[placed.Customer] += placed.Cents
-		}
-		transaction := new(client.Transaction).Acknowledge(batch)
-		for customer, cents := range spent {
-			with := client.With{Values: client.Item{":cents": cents}}
-			transaction.Update("totals", client.Item{"customer": customer}, "ADD spent :cents", with)
-		}
-		if err := db.Commit(ctx, transaction); err == nil {
-			fmt.Println("counted", len(batch.Changes), "orders")
-		} else if !errors.Is(err, client.ErrDuplicate) {
-			return err
-		}
-	}
+	how := client.Consume{Credit: 50, Filters: []string{`{"eventName": ["INSERT"]}`}}
+	return db.Table("orders").ProcessTransactions(ctx, "totals", client.Process{Consume: how, Workers: 4}, addUp)
 }
 
 func main() {

@@ -4,12 +4,13 @@ python orders.py 127.0.0.1:8000 place
 python orders.py 127.0.0.1:8000 count
 """
 
+import contextlib
 import random
 import sys
 import uuid
 from collections import Counter
 
-from watertable.client import Cancelled, Client, Transaction
+from watertable.client import Batch, Client, Transaction
 
 
 def place(client: Client) -> None:
@@ -21,24 +22,22 @@ def place(client: Client) -> None:
         client.table("orders").put(order)
 
 
+def add_up(batch: Batch) -> Transaction:
+    """The transaction is committed together with the batch's acknowledgement."""
+    spent: Counter[str] = Counter()
+    for order in (change.new for change in batch.changes if change.new):
+        spent[order["customer"]] += order["cents"]
+    transaction = Transaction()
+    for customer, cents in spent.items():
+        transaction.update("totals", {"customer": customer}, "ADD spent :cents", values={":cents": cents})
+    return transaction
+
+
 def count(client: Client) -> None:
+    inserts = [{"eventName": ["INSERT"]}]
     # A transaction has at most 100 actions, so a batch must be smaller.
-    with client.table("orders").consume(
-        "totals", transactions=True, credit=50, filters=[{"eventName": ["INSERT"]}]
-    ) as consumer:
-        for batch in consumer:
-            spent: Counter[str] = Counter()
-            for order in (change.new for change in batch.changes if change.new):
-                spent[order["customer"]] += order["cents"]
-            transaction = Transaction().acknowledge(batch)
-            for customer, cents in spent.items():
-                transaction.update("totals", {"customer": customer}, "ADD spent :cents", values={":cents": cents})
-            try:
-                client.commit(transaction)
-                print(f"counted {len(batch.changes)} orders", flush=True)
-            except Cancelled as error:
-                if not error.is_duplicate:
-                    raise
+    with contextlib.suppress(KeyboardInterrupt):
+        client.table("orders").process("totals", add_up, workers=4, transactions=True, credit=50, filters=inserts)
 
 
 with Client(sys.argv[1]) as connected:

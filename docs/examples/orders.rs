@@ -7,15 +7,19 @@
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use watertable::{
-    client::{Client, Consumed, Expression, NewTable, OpenConsumer, Options, StreamViewType, WriteOptions},
+    client::{
+        Client, ConsumedBatch, Expression, NewTable, OpenConsumer, Options, StreamViewType, Transaction,
+        WriteOptions,
+    },
     model::{AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, TableName},
 };
 
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 fn item<const N: usize>(attributes: [(&str, AttributeValue); N]) -> Result<Item> {
     attributes.into_iter().map(|(name, value)| Ok((AttributeName::parse(name)?, value))).collect()
@@ -67,37 +71,28 @@ async fn count(client: &Client, orders: &TableName, totals: &TableName) -> Resul
         filters: vec![r#"{"eventName": ["INSERT"]}"#.to_owned()],
         ..Default::default()
     };
-    let mut consumption = client.consume(open).await?;
-    while let Some(consumed) = consumption.next().await? {
-        let Consumed::Batch(batch) = consumed else { continue };
-        if batch.gap {
-            return Err("orders were missed".into());
-        }
-        let mut spent = BTreeMap::<String, i64>::new();
-        for order in batch.records.iter().filter_map(|record| record.new_image.as_ref()) {
-            if let (Some(AttributeValue::S(customer)), Some(AttributeValue::N(cents))) =
-                (order.get("customer"), order.get("cents"))
-            {
-                *spent.entry(customer.clone()).or_default() += cents.to_i64().ok_or("cents are whole")?;
-            }
-        }
-        if spent.is_empty() {
-            continue;
-        }
-        let mut transaction = client.transaction().acknowledge(&batch);
-        for (customer, cents) in spent {
-            let add = Expression::new("ADD spent :cents").value(":cents", AttributeValue::N(cents.into()));
-            transaction =
-                transaction.update(totals, &item([("customer", AttributeValue::S(customer))])?, add, None);
-        }
-        match transaction.commit().await {
-            Ok(()) => println!("counted {} orders", batch.records.len()),
-            Err(error) if error.is_acknowledgement_refused() => {}
-            Err(error) => return Err(error.into()),
-        }
-        consumption.committed(&batch).await;
-    }
+    let handler = |batch| async move { add_up(client, totals, batch) };
+    client.process(open).workers(4).stop_on(tokio::signal::ctrl_c()).run(handler).await?;
     Ok(())
+}
+
+/// The transaction is committed together with the batch's acknowledgement.
+fn add_up(client: &Client, totals: &TableName, batch: Arc<ConsumedBatch>) -> Result<Transaction> {
+    let mut spent = BTreeMap::<String, i64>::new();
+    for order in batch.records.iter().filter_map(|record| record.new_image.as_ref()) {
+        if let (Some(AttributeValue::S(customer)), Some(AttributeValue::N(cents))) =
+            (order.get("customer"), order.get("cents"))
+        {
+            *spent.entry(customer.clone()).or_default() += cents.to_i64().ok_or("cents are whole")?;
+        }
+    }
+    let mut transaction = client.transaction();
+    for (customer, cents) in spent {
+        let add = Expression::new("ADD spent :cents").value(":cents", AttributeValue::N(cents.into()));
+        transaction =
+            transaction.update(totals, &item([("customer", AttributeValue::S(customer))])?, add, None);
+    }
+    Ok(transaction)
 }
 
 #[tokio::main]
