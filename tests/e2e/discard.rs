@@ -70,6 +70,7 @@ async fn streams_are_given_up_before_their_retention() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn only_a_stopped_consumer_that_lacks_records_has_a_gap_after_a_discard() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

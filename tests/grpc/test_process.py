@@ -1,4 +1,4 @@
-"""`process` in each client. test_scenarios.py has the handler that fails.
+"""`process` in each client.
 
 The agents' handler notes each call, and takes `millis`; the first call takes `first_millis`. If its batch has the
 number `stop_at`, it stops the loop. If its batch has `poison`, it fails in the first `failures` attempts. With
@@ -35,6 +35,19 @@ def overlapping(calls):
 def members(cluster, table):
     listed = cluster.json("consumer", "list", table["table"])
     return sum(len(consumer["members"]) for consumer in listed)
+
+
+def test_a_failed_batch_comes_again_and_holds_up_only_its_shard(agent):
+    table = create(agent, stream=True, partitions=2)
+    fill(agent, table, 40)
+    calls = agent("process", **table, **PROCESS | {"poison": 0, "failures": 3})["calls"]
+    attempts = [call for call in calls if 0 in call["numbers"]]
+    assert [call["attempt"] for call in attempts] == [1, 2, 3, 4]
+    assert all(call["numbers"] == attempts[0]["numbers"] for call in attempts)
+    assert [call for call in calls if call["shard"] == attempts[0]["shard"]][:4] == attempts
+    assert any(call not in attempts for call in calls[calls.index(attempts[0]) : calls.index(attempts[3])])
+    assert attempts[3]["begun"] - attempts[2]["ended"] >= 399, "the pause has doubled twice"
+    assert sorted(n for call in calls if call not in attempts[:3] for n in call["numbers"]) == list(range(40))
 
 
 def test_a_pool_counts_each_record_once_and_never_has_two_batches_of_a_shard(agent):

@@ -80,20 +80,6 @@ def test_pages_and_batches_of_any_size(agent):
     assert sorted(numbers(found)) == list(range(10, 130))
 
 
-@pytest.mark.parametrize("language", NEW_CLIENTS)
-def test_a_cursor_continues_in_any_client(agent, start):
-    table = create(agent, sort="n:N")
-    agent("batch_write", **table, put=[item("a", n) for n in range(5)], delete=[])
-    for query in ({}, {"expression": "id = :id", "values": {":id": {"S": "a"}}}):
-        first = agent("page", **table, **query, page_size=3, cursor="")
-        assert re.fullmatch(r"[\w-]+", first["cursor"])
-        rest = start("go" if "go" in AGENTS else "python")(
-            "page", **table, **query, page_size=3, cursor=first["cursor"]
-        )
-        assert (numbers(first["items"]), numbers(rest["items"]), rest["cursor"]) == ([0, 1, 2], [3, 4], "")
-    assert agent.error("page", **table, page_size=3, cursor="no cursor") == "Rejected"
-
-
 def test_a_transaction_does_all_or_nothing(agent):
     table = create(agent, partitions=2)
     agent("commit", **table, put=[item("a"), item("b")], condition="attribute_not_exists(id)")
@@ -145,19 +131,6 @@ def test_a_consumer_has_every_start_and_repeats_only_what_is_not_acknowledged(ag
     first = read("own", 1, positions=True)
     assert (numbers(first["items"]), numbers(read("own", 2)["items"])) == ([1], [2, 3])
     assert numbers(read("other", 2, position=first["position"])["items"]) == [2, 3]
-
-
-def test_a_failed_batch_comes_again_and_holds_up_only_its_shard(agent):
-    table = create(agent, stream=True, partitions=2)
-    fill(agent, table, 40)
-    calls = agent("process", **table, **PROCESS | {"poison": 0, "failures": 3})["calls"]
-    attempts = [call for call in calls if 0 in call["numbers"]]
-    assert [call["attempt"] for call in attempts] == [1, 2, 3, 4]
-    assert all(call["numbers"] == attempts[0]["numbers"] for call in attempts)
-    assert [call for call in calls if call["shard"] == attempts[0]["shard"]][:4] == attempts
-    assert any(call not in attempts for call in calls[calls.index(attempts[0]) : calls.index(attempts[3])])
-    assert attempts[3]["begun"] - attempts[2]["ended"] >= 399, "the pause has doubled twice"
-    assert sorted(n for call in calls if call not in attempts[:3] for n in call["numbers"]) == list(range(40))
 
 
 def test_the_first_resolved_time_follows_all_of_an_earlier_transaction(agent):

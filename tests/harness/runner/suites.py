@@ -193,6 +193,7 @@ def grpc():
         grpc_pytest("scenarios", agents),
         grpc_pytest("process", agents),
         grpc_pytest("handlers", handlers),
+        grpc_pytest("pages", agents),
         grpc_pytest("own_loop", agents),
         grpc_pytest("addresses", agents, "docs/cluster.md"),
         grpc_pytest("faults", agents),
