@@ -68,6 +68,7 @@ struct Shard {
 
 struct Committed {
     cursor: Cursor,
+    salt: Option<u64>,
     created_ms: u64,
     committed_ms: u64,
     change: Change,
@@ -179,6 +180,7 @@ impl Log {
         for (ordinal, change) in (0..).zip(changes.clone()) {
             shard.changes.push(Committed {
                 cursor: Cursor { index, ordinal },
+                salt: changes.salt(),
                 created_ms: entry.now_ms,
                 committed_ms: entry.side_effects.time_of_change(ordinal, entry.now_ms),
                 change: change.expect("a committed change decodes"),
@@ -286,7 +288,7 @@ impl Committed {
             .expect("a committed change decodes");
         let item = |encoded: &[u8]| decode_item(encoded).expect("a committed item decodes");
         client::Record {
-            event_id: record.event_id_text(),
+            event_id: format!("{:032x}", builder.event_id(*cursor, self.salt)),
             event_name: match record.event_name {
                 EventName::Insert => client::EventName::Insert,
                 EventName::Modify => client::EventName::Modify,

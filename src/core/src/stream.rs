@@ -7,8 +7,8 @@
 //! Invariants:
 //! - Sequence numbers rise with a partition's log, and when a lost partition is replaced (the new one's generation is
 //!   higher): so they rise along every key. As text they are decimal digits whose numeric order is log order.
-//! - A record's event id and sequence number depend only on where its change is logged: every replica always gives
-//!   the same.
+//! - A record's event id and sequence number depend only on its log entry: every replica always gives the same. No other
+//!   change has that event id, not in another cluster and not after a recovery.
 //! - Reading below the trim horizon gives the error *trimmed*, never an empty page.
 //! - Nothing younger than retention is trimmed (`retention`), as long as the nodes' clocks stay within their bound.
 //!

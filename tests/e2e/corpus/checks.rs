@@ -38,7 +38,7 @@ pub fn entry(bytes: &[u8]) {
     let Ok(decoded) = Entry::decode(bytes.clone()) else { return };
     assert_eq!(entry::time_of(&bytes), Some(decoded.now_ms));
     let Body::Changes(changes) = decoded.body else { return };
-    let mut encoder = Encoder::new(decoded.term, decoded.now_ms);
+    let mut encoder = Encoder::new(decoded.term, decoded.now_ms).with_salt(changes.salt());
     for change in changes {
         let Ok(change) = change else { return };
         encoder.push(&change);

@@ -16,7 +16,8 @@
 //!
 //! | bytes | field | |
 //! |---|---|---|
-//! | 1 | flags | 1: existed before, 2: old image follows, 4: exists after, 8: the call is known, 16: it expired |
+//! | 1 | flags | 1: existed before, 2: old image follows, 4: exists after, 8: the call is known, 16: it expired, 128: salted |
+//! | 8 | salt | if flag 128, which only the first change of an entry has: see [`Changes::salt`] |
 //! | 2 | key length | |
 //! | n | key | the stored key |
 //! | 4 | growth | signed: bytes the item is larger than before, as DynamoDB counts them |
@@ -51,6 +52,7 @@ const OLD: u8 = 2;
 const EXISTS: u8 = 4;
 const CALLED: u8 = 8;
 const EXPIRED: u8 = 16;
+const SALTED: u8 = 128;
 
 /// The effect of one write on one item.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -313,6 +315,8 @@ pub struct Encoder {
     changes: usize,
     side_effects: SideEffects,
     side_effect_bytes: usize,
+    /// The salt, until the first change has taken it.
+    salt: Option<u64>,
 }
 
 impl Encoder {
@@ -320,7 +324,7 @@ impl Encoder {
     pub fn new(term: u64, now_ms: u64) -> Self {
         let mut bytes = BytesMut::with_capacity(4096);
         header(&mut bytes, KIND_CHANGES, term, now_ms);
-        Self { bytes, changes: 0, side_effects: SideEffects::default(), side_effect_bytes: 0 }
+        Self { bytes, changes: 0, side_effects: SideEffects::default(), side_effect_bytes: 0, salt: None }
     }
 
     /// An entry of changes of an index, evaluated in `term`.
@@ -329,18 +333,29 @@ impl Encoder {
         header(&mut bytes, KIND_INDEX_CHANGES, term, now_ms);
         bytes.put_u32_le(u32::try_from(origin.len()).expect("an origin is short"));
         bytes.put_slice(&origin);
-        Self { bytes, changes: 0, side_effects: SideEffects::default(), side_effect_bytes: 0 }
+        Self { bytes, changes: 0, side_effects: SideEffects::default(), side_effect_bytes: 0, salt: None }
+    }
+
+    /// Gives the entry a [salt](Changes::salt). Since format 17.
+    pub fn with_salt(self, salt: Option<u64>) -> Self {
+        assert_eq!(self.changes, 0, "the salt is written with the first change");
+        Self { salt, ..self }
     }
 
     /// Adds a change.
     pub fn push(&mut self, change: &Change) {
+        let salt = self.salt.take();
         let flags = change.version_before.map_or(0, |_| EXISTED)
             | change.old.as_ref().map_or(0, |_| OLD)
             | change.stored.as_ref().map_or(0, |_| EXISTS)
             | change.call.map_or(0, |_| CALLED)
+            | salt.map_or(0, |_| SALTED)
             | if change.is_expiry { EXPIRED } else { 0 };
         self.bytes.reserve(change.encoded_len());
         self.bytes.put_u8(flags);
+        if let Some(salt) = salt {
+            self.bytes.put_u64_le(salt);
+        }
         let len = u16::try_from(change.key.len()).expect("key lengths are limited by model::limits");
         self.bytes.put_u16_le(len);
         self.bytes.put_slice(&change.key);
@@ -450,19 +465,19 @@ impl Entry {
         let now_ms = rest.get_u64_le();
         let mut side_effects = SideEffects::default();
         let body = match kind {
-            KIND_CHANGES => Body::Changes(Changes { rest }),
+            KIND_CHANGES => Body::Changes(Changes::new(rest)),
             KIND_TRANSACTIONS => {
-                let mut changes = Changes { rest };
-                let encoded = changes.image().ok_or(corrupt("changes of transactions without the rest"))?;
+                let encoded =
+                    take_sized(&mut rest).ok_or(corrupt("changes of transactions without the rest"))?;
                 side_effects =
                     format::decode(&encoded).map_err(|_| corrupt("a transaction that does not decode"))?;
-                Body::Changes(changes)
+                Body::Changes(Changes::new(rest))
             }
             KIND_INDEX_CHANGES => {
-                let mut changes = Changes { rest };
-                let origin = changes.image().ok_or(corrupt("changes of an index without their origin"))?;
+                let origin =
+                    take_sized(&mut rest).ok_or(corrupt("changes of an index without their origin"))?;
                 let unknown = "changes of an index whose origin does not decode";
-                Body::IndexChanges(format::decode(&origin).map_err(|_| corrupt(unknown))?, changes)
+                Body::IndexChanges(format::decode(&origin).map_err(|_| corrupt(unknown))?, Changes::new(rest))
             }
             KIND_CONTROL => {
                 let unknown = "a control entry that this version does not know: start a newer one";
@@ -481,6 +496,8 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
     rest: Bytes,
+    salt: Option<u64>,
+    is_at_first: bool,
 }
 
 impl Iterator for Changes {
@@ -499,33 +516,54 @@ impl Iterator for Changes {
 }
 
 impl Changes {
+    fn new(rest: Bytes) -> Self {
+        let salt = match rest.split_first() {
+            Some((flags, after)) if flags & SALTED != 0 => {
+                after.first_chunk().copied().map(u64::from_le_bytes)
+            }
+            Some(_) | None => None,
+        };
+        Self { rest, salt, is_at_first: true }
+    }
+
+    /// A random number of the leader that wrote the entry. It is part of the event ids, because another cluster, or this one
+    /// after a recovery, logs other changes at the same place. Absent before format 17, and while the table has no stream.
+    pub fn salt(&self) -> Option<u64> {
+        self.salt
+    }
+
     fn change(&mut self) -> Option<Change> {
         let flags = self.rest.try_get_u8().ok()?;
-        if flags & !(EXISTED | OLD | EXISTS | CALLED | EXPIRED) != 0 {
+        if flags & !(EXISTED | OLD | EXISTS | CALLED | EXPIRED | SALTED) != 0 {
             return None;
         }
+        let is_first = std::mem::take(&mut self.is_at_first);
+        if flags & SALTED != 0 {
+            self.rest.try_get_u64_le().ok().filter(|_| is_first)?;
+        }
         let key_len = self.rest.try_get_u16_le().ok()?;
-        let key = self.take(usize::from(key_len))?;
+        let key = take(&mut self.rest, usize::from(key_len))?;
         let growth = self.rest.try_get_i32_le().ok()?;
         let version_before = if flags & EXISTED != 0 { Some(self.rest.try_get_u64_le().ok()?) } else { None };
         let call = if flags & CALLED != 0 { Some(CallId(self.rest.try_get_u128_le().ok()?)) } else { None };
-        let old = if flags & OLD != 0 { Some(self.image()?) } else { None };
-        let stored = if flags & EXISTS != 0 { Some(self.image()?) } else { None };
+        let old = if flags & OLD != 0 { Some(take_sized(&mut self.rest)?) } else { None };
+        let stored = if flags & EXISTS != 0 { Some(take_sized(&mut self.rest)?) } else { None };
         if stored.as_ref().is_some_and(|stored| stored.len() < 8) {
             return None;
         }
         let is_expiry = flags & EXPIRED != 0;
         Some(Change { key, growth, version_before, call, old, stored, is_expiry })
     }
+}
 
-    fn image(&mut self) -> Option<Bytes> {
-        let len = self.rest.try_get_u32_le().ok()?;
-        self.take(usize::try_from(len).ok()?)
-    }
+/// Takes bytes that come after their length.
+fn take_sized(rest: &mut Bytes) -> Option<Bytes> {
+    let len = rest.try_get_u32_le().ok()?;
+    take(rest, usize::try_from(len).ok()?)
+}
 
-    fn take(&mut self, len: usize) -> Option<Bytes> {
-        (self.rest.len() >= len).then(|| self.rest.split_to(len))
-    }
+fn take(rest: &mut Bytes, len: usize) -> Option<Bytes> {
+    (rest.len() >= len).then(|| rest.split_to(len))
 }
 
 #[cfg(test)]
@@ -565,6 +603,16 @@ mod tests {
             let Body::Changes(decoded) = entry.body else { panic!("changes") };
             let decoded: Vec<Change> = decoded.collect::<Result<_, _>>().expect("decodes");
             prop_assert_eq!(decoded, changes);
+        }
+
+        #[test]
+        fn a_salt_is_stored_once_for_all_changes(changes in proptest::collection::vec(change(), 1..6), salt: u64) {
+            let mut encoder = Encoder::new(3, 9).with_salt(Some(salt));
+            changes.iter().for_each(|change| encoder.push(change));
+            prop_assert_eq!(encoder.bytes(), HEADER + 8 + changes.iter().map(Change::encoded_len).sum::<usize>());
+            let Body::Changes(decoded) = Entry::decode(encoder.finish()).expect("decodes").body else { panic!("changes") };
+            prop_assert_eq!(decoded.salt(), Some(salt));
+            prop_assert_eq!(decoded.collect::<Result<Vec<_>, _>>(), Ok(changes));
         }
 
         #[test]

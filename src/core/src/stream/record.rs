@@ -36,7 +36,7 @@ impl EventName {
 pub struct Record {
     /// Where its change is logged.
     pub sequence_number: SequenceNumber,
-    /// Unique over all streams, and the same whenever the record is read.
+    /// Unique over all streams of all clusters, and the same whenever the record is read.
     pub event_id: u128,
     /// What happened.
     pub event_name: EventName,
@@ -80,6 +80,20 @@ pub struct RecordBuilder {
 }
 
 impl RecordBuilder {
+    /// The event id of the change at `cursor`, in an entry with this [salt](crate::partition::entry::Changes::salt).
+    pub fn event_id(&self, cursor: Cursor, salt: Option<u64>) -> u128 {
+        let mut place = [0; 28];
+        place[..8].copy_from_slice(&self.group.0.to_le_bytes());
+        place[8..16].copy_from_slice(&cursor.index.to_le_bytes());
+        place[16..20].copy_from_slice(&cursor.ordinal.to_le_bytes());
+        let Some(salt) = salt else {
+            // Records from before format 17 keep their ids.
+            return xxh3_128(&place[..20]);
+        };
+        place[20..].copy_from_slice(&salt.to_le_bytes());
+        xxh3_128(&place)
+    }
+
     /// The record of the change at `cursor`. `key`: the item key; `existed`: whether the item existed
     /// before the change; `old`, `new`: encoded items, `new` absent if the change deleted it. Errors: `Corrupt` if
     /// one of them does not decode.
@@ -104,15 +118,9 @@ impl RecordBuilder {
         for image in [&new_image, &old_image].into_iter().flatten() {
             size_bytes += codec::item_size_encoded(image)?;
         }
-        let Cursor { index, ordinal } = cursor;
-        let sequence_number = self.numbering.number(index, ordinal);
-        let mut place = [0; 20];
-        place[..8].copy_from_slice(&self.group.0.to_le_bytes());
-        place[8..16].copy_from_slice(&index.to_le_bytes());
-        place[16..].copy_from_slice(&ordinal.to_le_bytes());
         Ok(Record {
-            sequence_number,
-            event_id: xxh3_128(&place),
+            sequence_number: self.numbering.number(cursor.index, cursor.ordinal),
+            event_id: self.event_id(cursor, None),
             event_name,
             created_ms,
             committed_ms: created_ms,
@@ -147,6 +155,16 @@ mod tests {
         let partition = KeyAttribute { name: AttributeName::parse("id").expect("valid"), kind: KeyType::S };
         let key_schema = KeySchema { partition, sort: None };
         RecordBuilder { group: GroupId(7), numbering: Numbering::new(GroupId(7), 0), view_type, key_schema }
+    }
+
+    #[test]
+    fn changes_at_the_same_place_differ_by_their_salts() {
+        let builder = projection(StreamViewType::KeysOnly);
+        let id = |salt| builder.event_id(Cursor { index: 4, ordinal: 2 }, salt);
+        assert_ne!(id(Some(1)), id(Some(2)));
+        assert_ne!(id(Some(0)), id(None));
+        let former_place = [7_u64.to_le_bytes(), 4_u64.to_le_bytes()].concat();
+        assert_eq!(id(None), xxh3_128(&[&former_place[..], &2_u32.to_le_bytes()].concat()));
     }
 
     /// The sizes were recorded from AWS.

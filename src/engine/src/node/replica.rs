@@ -107,6 +107,9 @@ pub(super) struct ReplicaLoop {
     /// Requests taken from the queue, but not evaluated yet.
     backlog: VecDeque<ReplicaRequest>,
     term: Term,
+    /// The [salt](entry::Changes::salt) of its entries. A recovery starts a new loop, so one loop never has two changes
+    /// committed at the same place.
+    salt: u64,
     pub(super) overlay: Overlay,
     dedup: Deduplicator,
     readers: watch::Receiver<Checkpoints>,
@@ -167,6 +170,7 @@ impl ReplicaLoop {
             table_changed: Arc::default(),
             stop,
         };
+        let salt = (context.environment.random)();
         let this = Self {
             leadership: group.leadership(),
             dedup: Deduplicator::new(
@@ -189,6 +193,7 @@ impl ReplicaLoop {
             stop: stopped,
             backlog: VecDeque::new(),
             term: Term::default(),
+            salt,
             overlay: Overlay::default(),
             in_flight: None,
             entry_times: EntryTimes::default(),

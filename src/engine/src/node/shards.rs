@@ -422,8 +422,14 @@ impl Node {
 }
 
 pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Result<Record, Corrupt> {
-    let LoggedChange { index, ordinal, now_ms, key, existed, old, new, is_expiry, transaction, committed_ms } =
-        change;
-    let record = projection.record(Cursor { index, ordinal }, now_ms, item_key(&key), existed, old, new)?;
-    Ok(Record { is_expiry, transaction, committed_ms: committed_ms.unwrap_or(now_ms), ..record })
+    let cursor = Cursor { index: change.index, ordinal: change.ordinal };
+    let key = item_key(&change.key);
+    let record = projection.record(cursor, change.now_ms, key, change.existed, change.old, change.new)?;
+    Ok(Record {
+        event_id: projection.event_id(cursor, change.salt),
+        is_expiry: change.is_expiry,
+        transaction: change.transaction,
+        committed_ms: change.committed_ms.unwrap_or(change.now_ms),
+        ..record
+    })
 }

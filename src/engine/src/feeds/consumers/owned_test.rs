@@ -62,6 +62,7 @@ impl FakePartition {
                 new,
                 is_expiry: false,
                 committed_ms: None,
+                salt: None,
                 transaction: None,
             });
         }

@@ -78,6 +78,7 @@ mod tests {
             is_expiry: false,
             transaction: None,
             committed_ms: None,
+            salt: None,
         };
         let view_type = StreamViewType::NewImage;
         let events = Events {

@@ -9,7 +9,7 @@ use tokio::{sync::oneshot, time::Instant};
 use watertable_core::{
     catalog::Catalog,
     model::id::{GroupId, TableId},
-    partition::{Control, HistoryStart, Write, WriteAction, entry},
+    partition::{Control, HistoryStart, Write, WriteAction},
 };
 use watertable_raft::PartitionState;
 
@@ -95,7 +95,7 @@ impl ReplicaLoop {
         if self.are_indexes_lagging() {
             return drop(reply.send(Err(Error::Overloaded)));
         }
-        let mut encoder = entry::Encoder::new(term, self.next_timestamp());
+        let mut encoder = self.new_encoder(term);
         for (count, (key, item)) in (1..).zip(fill.items) {
             if count % FILL_BURST == 0 {
                 tokio::task::yield_now().await;

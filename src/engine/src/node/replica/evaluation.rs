@@ -27,7 +27,7 @@ impl ReplicaLoop {
         // An entry has one stamp for all its steps.
         let carried_ms = self.backlog.iter().filter_map(ReplicaRequest::stamp_ms_min).max();
         self.term.stamp(carried_ms.unwrap_or(0));
-        let mut encoder = entry::Encoder::new(term, self.next_timestamp());
+        let mut encoder = self.new_encoder(term);
         let mut responses = Vec::with_capacity(self.backlog.len());
         let wants_old = self.wants_old();
         let is_deleted = self.is_table_deleted();
@@ -88,6 +88,13 @@ impl ReplicaLoop {
             return self.respond_without_entry(responses);
         }
         self.propose(term, encoder.finish(), responses, Vec::new(), false).await;
+    }
+
+    /// Begins an entry of changes. Only changes that become records need a salt.
+    pub(in crate::node) fn new_encoder(&mut self, term: u64) -> entry::Encoder {
+        let has_stream = self.term.view_type.is_some();
+        let is_salted = has_stream && self.context.catalog.borrow().format >= format::TIMELINES;
+        entry::Encoder::new(term, self.next_timestamp()).with_salt(is_salted.then_some(self.salt))
     }
 
     /// Evaluates a write; its change, if any, is added to the entry.

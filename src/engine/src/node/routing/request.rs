@@ -233,6 +233,9 @@ pub(crate) struct LoggedChange {
     /// The stamp of that transaction's commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed_ms: Option<u64>,
+    /// The salt of its entry. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salt: Option<u64>,
 }
 
 /// The counters of a node since it started, and its sizes.

@@ -340,6 +340,7 @@ fn append_changes(
     }
     let Entry { now_ms, body, side_effects: hidden, .. } = Entry::decode(payload).map_err(corrupt)?;
     let Body::Changes(changes) = body else { return Ok((0, after)) };
+    let salt = changes.salt();
     let mut bytes = 0;
     for (position, change) in (0..).zip(changes) {
         if position < ordinal {
@@ -362,6 +363,7 @@ fn append_changes(
             is_expiry: change.is_expiry,
             transaction: hidden.transaction_at(position),
             committed_ms: hidden.committed_ms_at(position),
+            salt,
         });
     }
     Ok((bytes, after))
