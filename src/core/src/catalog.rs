@@ -45,6 +45,7 @@ mod split;
 mod state;
 mod stored;
 mod stream;
+mod timeline;
 mod trigger;
 mod voters;
 
@@ -71,6 +72,7 @@ pub use split::{ReportedSeal, Split, SplitCommand};
 pub use state::{Catalog, Node, Partition, Table, TableStatus};
 pub use stored::Writes;
 pub use stream::{Shard, ShardSpan, Stream, StreamStatus};
+pub use timeline::Fork;
 pub use trigger::{
     Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition, Trigger,
     TriggerCommand, Trouble,

@@ -5,8 +5,8 @@
 //! stream's view type. A shard iterator ([`ShardIterator`]) is a signed position to continue reading from.
 //!
 //! Invariants:
-//! - Sequence numbers rise with a partition's log, and when a lost partition is replaced (the new one's generation is
-//!   higher): so they rise along every key. As text they are decimal digits whose numeric order is log order.
+//! - Sequence numbers rise with a partition's log, and across a recovery (the generation is higher after
+//!   it): so they rise along every key. As text they are decimal digits whose numeric order is log order.
 //! - A record's event id and sequence number depend only on its log entry: every replica always gives the same. No other
 //!   change has that event id, not in another cluster and not after a recovery.
 //! - Reading below the trim horizon gives the error *trimmed*, never an empty page.

@@ -21,7 +21,7 @@ use std::{
 };
 
 use watertable_core::{
-    catalog::{Catalog, Command, MemberCommand, Partition},
+    catalog::{Catalog, Command, MemberCommand, MoveCommand, Partition},
     model::{
         TableName, format,
         id::{GroupId, NodeId, TableId},
@@ -160,10 +160,14 @@ impl Recovery {
         identity.save(environment, data).map_err(io_error("the identity cannot be written"))?;
         let io = || io_error("the log cannot be written");
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
+        // Nothing has survived of a partition that this node does not have.
+        let mut last_indexes: BTreeMap<GroupId, u64> =
+            self.catalog.partitions.keys().map(|group| (*group, 0)).collect();
         for (group, replica) in &self.replicas {
             let commits =
                 survey.commits.get(group).filter(|_| !replica.is_sealed).map_or(&[][..], Vec::as_slice);
-            self.force_single_voter(replica, commits).await.map_err(io())?;
+            let last_index = self.force_single_voter(replica, commits).await.map_err(io())?;
+            last_indexes.insert(*group, last_index);
             let revision = index_revisions.entry(replica.partition.table).or_default();
             *revision = replica.index_revision.max(*revision);
         }
@@ -172,12 +176,17 @@ impl Recovery {
             let log_store = LogStore::new(self.log.clone(), unborn.group);
             // Its birth was not flushed, and is repeated when the node starts.
             if held.insert(unborn.group) && !log_store.is_empty() {
+                last_indexes.insert(unborn.group, log_store.last_index());
                 log_store.force_single_voter(node, |_| Vec::new()).await.map_err(io())?;
             }
         }
         let recover = MemberCommand::Recover { cluster_id: cluster_id.clone(), node, held, index_revisions };
-        // Older versions would skip `index_revisions`, so they must not join.
-        let commands = [Command::SetNodeFormat { node, format: format::NEWEST }, Command::Member(recover)];
+        let commands = [
+            // Older versions do not know forks and would skip `index_revisions`, so they must not join.
+            Command::SetNodeFormat { node, format: format::NEWEST },
+            Command::Moves(MoveCommand::Fork { last_indexes, now_ms: environment.now_ms() }),
+            Command::Member(recover),
+        ];
         let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG);
         catalog
             .force_single_voter(node, |_| commands.iter().map(CatalogMachine::encode).collect())
@@ -189,12 +198,13 @@ impl Recovery {
         Ok(cluster_id)
     }
 
-    /// Makes this node the only voter of a partition, and logs the decisions that it lacks.
+    /// Makes this node the only voter of a partition, and logs the decisions that it lacks. Returns the index of the last
+    /// entry that has survived.
     async fn force_single_voter(
         &self,
         replica: &OfflineReplica,
         commits: &[RecoveredCommit],
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
         let partition = &replica.partition;
         let log_store = LogStore::new(self.log.clone(), partition.group);
         let (items, log) = (self.items.clone(), self.log.clone());
@@ -208,10 +218,9 @@ impl Recovery {
             encoder.push_step(&[], commit.side_effects.clone());
             Proposal(encoder.finish())
         };
-        log_store
-            .force_single_voter(self.identity.node, |term| {
-                commits.iter().map(|it| proposal(term, it)).collect()
-            })
-            .await
+        let last_index = log_store.last_index();
+        let proposals = |term| commits.iter().map(|commit| proposal(term, commit)).collect();
+        log_store.force_single_voter(self.identity.node, proposals).await?;
+        Ok(last_index)
     }
 }

@@ -140,6 +140,12 @@ impl LogStore {
         self.submit_and_wait(|log, done| log.append(group, entries, done)).await
     }
 
+    /// The index after which the log continues; 0 if it is empty.
+    pub fn last_index(&self) -> u64 {
+        let state = self.reader.log.state(self.reader.group);
+        state.and_then(|state| state.last.max(state.floor)).map_or(0, |last| last.index)
+    }
+
     /// Drops all entries, so that the log continues after `at`.
     pub async fn restart_at(&self, at: Position) -> io::Result<()> {
         let group = self.reader.group;

@@ -17,6 +17,7 @@ use crate::model::{
     TableName, format,
     id::{NodeId, TableId},
 };
+use crate::stream::Cursor;
 use crate::tree::CollectTree;
 
 /// Most consumers of one table. Our limit.
@@ -91,6 +92,9 @@ pub struct ConsumerShard {
     /// How far it was acknowledged at the last change of owner; it may be further now.
     #[serde(rename = "place")]
     pub position: ShardPosition,
+    /// The fork to which a recovery has moved it back. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap_at: Option<Cursor>,
 }
 
 /// A command about consumers.
@@ -200,7 +204,8 @@ impl Consumer {
     fn begin(&self, table: &Table, shard: ShardKey, incarnation: u64) -> ConsumerShard {
         let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
         let position = known.map_or(ShardPosition::At(None), |it| ShardPosition::after_entry(it.opened));
-        let initial = ConsumerShard { epoch: incarnation, owner: None, assignee: None, position };
+        let initial =
+            ConsumerShard { epoch: incarnation, owner: None, assignee: None, position, gap_at: None };
         let last_in = |group| {
             let is_before = |key: &ShardKey| key.group == group && *key < shard;
             self.shards.iter().rev().find_map(|(key, state)| is_before(key).then_some(state))
@@ -420,7 +425,8 @@ impl Catalog {
             // The program may have used items that were copied after its position, as if the shards had had other owners.
             let resumes = is_exclusive && start == ConsumerStart::Position;
             let epoch = incarnation + if resumes { u64::from(ENDED_BY_FIRST_OWNER) + 1 } else { 0 };
-            let initial = |position| ConsumerShard { epoch, owner: None, assignee: None, position };
+            let initial =
+                |position| ConsumerShard { epoch, owner: None, assignee: None, position, gap_at: None };
             consumer.shards =
                 positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect_tree();
             consumer.streams = streams.unwrap_or(consumer.streams);

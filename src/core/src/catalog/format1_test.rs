@@ -140,7 +140,7 @@ fn streams_keep_their_numbering_through_an_upgrade() {
     assert_eq!(meanwhile(&catalog), former);
     announce(&mut catalog, &[3], format::NEWEST);
     let later = new_stream(&mut catalog, "later");
-    assert_eq!((catalog.numbering(1000, GroupId(1)), meanwhile(&catalog)), (former, former));
+    assert_eq!((catalog.numbering(1000, GroupId(1)), meanwhile(&catalog)), (former.clone(), former));
     assert_eq!(later(&catalog), Numbering::new(GroupId(catalog.last_group), 0));
 }
 

@@ -324,6 +324,7 @@ impl Catalog {
             parents: BTreeMap::new(),
             archiving: Default::default(),
             recoveries: 0,
+            forks: Vec::new(),
         };
         self.tables.insert(id, index_table);
         id

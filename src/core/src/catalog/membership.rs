@@ -243,6 +243,7 @@ impl Catalog {
     pub(super) fn replace_lost_partition(&mut self, lost: Partition) -> Partition {
         self.last_group += 1;
         let group = GroupId(self.last_group);
+        let forks = self.tables.get(&lost.table).map_or(0, |table| table.fork_count(lost.group));
         if let Some(table) = self.tables.get_mut(&lost.table) {
             for slot in table.partitions.iter_mut().filter(|slot| **slot == lost.group) {
                 *slot = group;
@@ -260,7 +261,7 @@ impl Catalog {
         }
         Partition {
             group,
-            generation: lost.generation + 1,
+            generation: lost.generation + forks + 1,
             initial_members: 1,
             leader: None,
             split: None,

@@ -173,6 +173,13 @@ pub enum MoveCommand {
         /// Now, ms since 1970.
         now_ms: u64,
     },
+    /// From a survivor, before its logs go on: a new [timeline](crate::model::id::Timeline) begins. Since format 17.
+    Fork {
+        /// The last entry that has survived, in each partition that is recovered.
+        last_indexes: BTreeMap<GroupId, u64>,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
 }
 
 impl Partition {
@@ -261,6 +268,7 @@ impl Catalog {
                     }
                 }
             }
+            MoveCommand::Fork { last_indexes, now_ms } => self.fork(&last_indexes, now_ms),
         }
         Ok(Outcome::Done)
     }
@@ -302,6 +310,9 @@ impl Catalog {
             }
             _ if lost.is_split() => self.forget_parent(lost.table, lost.group),
             _ => {
+                if self.format >= format::TIMELINES {
+                    self.fork(&[(lost.group, 0)].into(), now_ms);
+                }
                 self.partitions.remove(&lost.group);
                 self.forget_readers(lost.group);
                 let new = self.replace_lost_partition(lost);

@@ -258,6 +258,7 @@ impl Catalog {
             let child = Partition {
                 group: GroupId(self.last_group),
                 range,
+                generation: parent.generation + table.fork_count(group),
                 replicas: voters.clone(),
                 initial_members: 0,
                 leader: leader.map(|leader| (leader, 0)),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, MemberCommand, Options,
+    AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, Fork, MemberCommand, Options,
     OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Split, Stream, StreamStatus, TableIndex,
     Trigger,
     archive::{Archive, Archiving},
@@ -140,6 +140,9 @@ pub struct Table {
     /// How often one of its partitions was recovered, which may lose changes. Since format 14.
     #[serde(default)]
     pub recoveries: u32,
+    /// Where recoveries have forked the logs of its streams, oldest first. Since format 17.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<Fork>,
 }
 
 impl Table {
@@ -171,7 +174,7 @@ pub struct Partition {
     pub table: TableId,
     /// Its hashes.
     pub range: HashRange,
-    /// 0 in a new table; one more when a lost partition is replaced.
+    /// The generation of its first sequence numbers: 0 in a new table, and higher after a recovery.
     pub generation: u32,
     /// The nodes that should hold it; the first one should lead it.
     pub replicas: Vec<NodeId>,
@@ -427,6 +430,7 @@ impl Catalog {
             parents: BTreeMap::new(),
             archiving: Archiving::default(),
             recoveries: 0,
+            forks: Vec::new(),
         };
         self.tables.insert(id, table);
         self.names.insert(name, id);

@@ -194,12 +194,15 @@ impl Catalog {
     /// How the records of a stream are numbered in a partition. A record never gets another number, so a stream keeps the form
     /// that it began with.
     pub fn numbering(&self, stream_ms: u64, group: GroupId) -> Numbering {
-        let generation = self.partitions.get(&group).map_or(0, |partition| partition.generation);
-        if has_former_numbers(self.format) || stream_ms <= self.former_numbers_ms {
+        let partition = self.partitions.get(&group);
+        let generation = partition.map_or(0, |partition| partition.generation);
+        let numbering = if has_former_numbers(self.format) || stream_ms <= self.former_numbers_ms {
             Numbering::of_version_0_1(generation)
         } else {
             Numbering::new(group, generation)
-        }
+        };
+        let table = partition.and_then(|partition| self.tables.get(&partition.table));
+        numbering.with_forks(table.into_iter().flat_map(|table| table.fork_indexes(group)).collect())
     }
 
     /// Adds those rollovers to an open shard that are newer than all it has. For a node's own copy: the cluster's catalog gets

@@ -39,6 +39,21 @@ id! {
     HistoryId
 }
 
+id! {
+    /// The history of a table between two recoveries. A later timeline compares as greater.
+    Timeline
+}
+
+impl Timeline {
+    /// The timeline of a table that was never recovered.
+    pub const FIRST: Self = Self(0);
+
+    /// Whether it is [`Self::FIRST`].
+    pub fn is_first(self) -> bool {
+        self == Self::FIRST
+    }
+}
+
 /// A transaction, or one attempt of it: a random number, or one made from a client's token.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,

@@ -25,7 +25,7 @@ use crate::model::{
 /// numbers with those that they have saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SequenceNumber {
-    /// The partition's generation: 0 in a new table, one more when a lost partition is replaced.
+    /// 0 in a new table. It rises where a recovery has forked the partition's log, or has replaced the partition.
     pub generation: u32,
     /// Index of the entry.
     pub index: u64,
@@ -36,9 +36,11 @@ pub struct SequenceNumber {
 }
 
 /// How the records of one shard are numbered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Numbering {
     generation: u32,
+    /// The generation rises after each of these indexes.
+    forks: Vec<u64>,
     partition: Option<u32>,
 }
 
@@ -55,21 +57,32 @@ impl Numbering {
     /// The numbering of a partition's shards.
     pub fn new(group: GroupId, generation: u32) -> Self {
         let partition = u32::try_from(u128::from(group.0) % PER_ORDINAL).expect("seven digits fit");
-        Self { generation, partition: Some(partition) }
+        Self { generation, forks: Vec::new(), partition: Some(partition) }
     }
 
     /// The numbering of version 0.1, in which shards may share numbers.
     pub fn of_version_0_1(generation: u32) -> Self {
-        Self { generation, partition: None }
+        Self { generation, forks: Vec::new(), partition: None }
+    }
+
+    /// The same numbering in a log that recoveries have forked after these indexes.
+    pub fn with_forks(self, forks: Vec<u64>) -> Self {
+        Self { forks, ..self }
+    }
+
+    /// The generation of the changes in the entry at `index`.
+    pub fn generation_at(&self, index: u64) -> u32 {
+        let passed = self.forks.iter().filter(|last_index| **last_index < index).count();
+        self.generation + u32::try_from(passed).expect("recoveries are rare")
     }
 
     /// The number of the change at place `ordinal` in the entry at `index`.
-    pub fn number(self, index: u64, ordinal: u32) -> SequenceNumber {
-        SequenceNumber { generation: self.generation, index, ordinal, partition: self.partition }
+    pub fn number(&self, index: u64, ordinal: u32) -> SequenceNumber {
+        SequenceNumber { generation: self.generation_at(index), index, ordinal, partition: self.partition }
     }
 
     /// The largest number before a cursor. No record need have it: it names a place to [resume](Cursor::after) at.
-    pub fn before(self, cursor: Cursor) -> SequenceNumber {
+    pub fn before(&self, cursor: Cursor) -> SequenceNumber {
         match cursor.ordinal.checked_sub(1) {
             Some(ordinal) => self.number(cursor.index, ordinal),
             None => self.number(cursor.index.saturating_sub(1), ORDINAL_MAX),

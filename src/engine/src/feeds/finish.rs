@@ -116,6 +116,7 @@ impl Feeds {
             let Some(assigned) = consumer.shards.get(&shard) else { continue };
             if let Ok((_, ShardPosition::At(cursor))) = self.find_position(key, shard, assigned).await
                 && !owes_gap(table, consumer, shard, cursor)
+                && assigned.gap_at.is_none_or(|fork| cursor > Some(fork))
                 && self.rest_of(table, shard, cursor).await == Rest::Nothing
             {
                 let finish = ConsumerCommand::Finish { key: key.clone(), shard, epoch: assigned.epoch };

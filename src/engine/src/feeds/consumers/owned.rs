@@ -198,6 +198,7 @@ impl OwnedShard {
             is_reading: false,
             is_stale: false,
             has_gap: assigned.position.cursor() == Some(AFTER_GAP)
+                || assigned.owes_fork_gap()
                 || (!is_begun && was_off_before(streams, table, stream, partition.group)),
             has_gap_after_page: false,
             is_drained: false,

@@ -113,6 +113,7 @@ fn table(parent: Option<ShardId>) -> Table {
     Table {
         archiving: Default::default(),
         recoveries: 0,
+        forks: Vec::new(),
         id: TABLE,
         name: TableName::parse("orders").expect("valid"),
         key_schema: schema(),
@@ -181,7 +182,7 @@ struct Program {
 
 impl Program {
     fn new(position: ShardPosition, delivery: Delivery) -> Self {
-        let first = ConsumerShard { epoch: 1, owner: Some(1), assignee: Some(1), position };
+        let first = ConsumerShard { epoch: 1, owner: Some(1), assignee: Some(1), position, gap_at: None };
         let options = OpenConsumer {
             table: TableName::parse("orders").expect("valid"),
             name: "copy".to_owned(),
@@ -242,7 +243,7 @@ impl Program {
     fn hand_over(&mut self, epoch: u64) {
         let position = self.owned.acknowledged.clone();
         self.owned = owned(
-            &ConsumerShard { epoch, owner: Some(epoch), assignee: Some(epoch), position },
+            &ConsumerShard { epoch, owner: Some(epoch), assignee: Some(epoch), position, gap_at: None },
             self.options.delivery,
         );
         self.reading = None;

@@ -46,9 +46,25 @@ pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Re
     if let Some(at) = machine.skip_to_items()? {
         log_store.restart_at(at).await?;
     }
+    if !note_fork(node, group, log_store.last_index()).await {
+        return Ok(false);
+    }
     log_store.force_single_voter(node.id(), |_| Vec::new()).await?;
     tracing::warn!(group = group.0, "the partition continues with this replica alone");
     Ok(true)
+}
+
+/// Has the catalog note where the log forks, before any reader can see an entry after that. Returns whether it has.
+async fn note_fork(node: &Node, group: GroupId, last_index: u64) -> bool {
+    if node.catalog().format < format::TIMELINES {
+        return true;
+    }
+    let fork = MoveCommand::Fork { last_indexes: [(group, last_index)].into(), now_ms: node.now_ms() };
+    if let Err(error) = node.command(Command::Moves(fork)).await {
+        tracing::debug!(%error, group = group.0, "could not note where a recovered log forks; retrying");
+        return false;
+    }
+    node.catch_up().await.is_ok() && node.catalog_group().flush().await
 }
 
 impl Node {

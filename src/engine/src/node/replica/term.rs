@@ -217,6 +217,7 @@ mod tests {
             parents: Default::default(),
             archiving: Default::default(),
             recoveries: 0,
+            forks: Vec::new(),
         }
     }
 

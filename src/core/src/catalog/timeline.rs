@@ -1,0 +1,169 @@
+//! Forks of a table's history. Since format 17.
+//!
+//! A recovery continues a partition's log from the last entry that has survived. The lost replicas may have had later
+//! entries, and readers may have positions among them. Other changes get the same indexes now, so such a reader would skip
+//! them. The catalog therefore keeps where each log was forked.
+//!
+//! - A [`Timeline`] names the history between two forks. Every token with a position says in which timeline it was issued.
+//! - A sequence number has no room for a timeline. Instead, its generation rises at each fork of its partition.
+//! - The positions that the catalog keeps itself are moved back to the fork.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, ConsumerShard, ShardKey, ShardPosition, ShardProgress, Table, Trouble};
+use crate::{
+    delivery::LaneProgress,
+    model::id::{GroupId, TableId, Timeline},
+    stream::Cursor,
+};
+
+/// The problem of a trigger whose position was lost.
+const TRIGGER_TROUBLE: &str = "a recovery has lost changes that the trigger had passed already: it continues with the first \
+                               change after the recovery";
+
+/// A recovery, as the readers of one table see it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fork {
+    /// The timeline that begins here. It is about the time of the recovery, ms since 1970, and not a count: a second
+    /// recovery may lose the catalog's entry of the first.
+    pub timeline: Timeline,
+    /// The last entry that has survived, in each partition that was recovered.
+    pub last_indexes: BTreeMap<GroupId, u64>,
+    /// The newest group id that the surviving catalog had given out. Higher ids may be given out a second time.
+    pub last_group: u64,
+}
+
+impl Table {
+    /// The current timeline.
+    pub fn timeline(&self) -> Timeline {
+        self.forks.last().map_or(Timeline::FIRST, |fork| fork.timeline)
+    }
+
+    /// The last surviving entry at each fork of a partition, oldest fork first.
+    pub(super) fn fork_indexes(&self, group: GroupId) -> impl Iterator<Item = u64> {
+        self.forks.iter().filter_map(move |fork| fork.last_indexes.get(&group).copied())
+    }
+
+    /// How often a partition was forked.
+    pub(super) fn fork_count(&self, group: GroupId) -> u32 {
+        u32::try_from(self.fork_indexes(group).count()).expect("recoveries are rare")
+    }
+
+    /// Whether a position that was issued in a timeline lies in a part of the history that a recovery has lost.
+    pub fn has_lost(&self, issued_in: Timeline, shard: ShardKey, position: &ShardPosition) -> bool {
+        let is_known = issued_in.is_first() || self.forks.iter().any(|fork| fork.timeline == issued_in);
+        if !is_known {
+            return true;
+        }
+        let mut later_forks = self.forks.iter().filter(|fork| fork.timeline > issued_in);
+        later_forks.any(|fork| match fork.last_indexes.get(&shard.group) {
+            Some(last_index) => self.is_beyond(*last_index, shard, position),
+            None => shard.group.0 > fork.last_group,
+        })
+    }
+
+    /// Whether a reader at a position has passed an entry after `last_index`.
+    fn is_beyond(&self, last_index: u64, shard: ShardKey, position: &ShardPosition) -> bool {
+        if !position.is_done() {
+            return position.cursor() > Some(Cursor::after_entry(last_index));
+        }
+        let known = self.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
+        known.is_some_and(|known| known.closed.is_none_or(|closed| closed > last_index))
+    }
+
+    /// Begins a new timeline.
+    pub(super) fn add_fork(&mut self, last_indexes: BTreeMap<GroupId, u64>, last_group: u64, now_ms: u64) {
+        let timeline = Timeline(now_ms.max(self.timeline().0 + 1));
+        self.forks.push(Fork { timeline, last_indexes, last_group });
+    }
+}
+
+impl Catalog {
+    /// Forks the logs of some partitions after their last surviving entries.
+    pub(super) fn fork(&mut self, last_indexes: &BTreeMap<GroupId, u64>, now_ms: u64) {
+        let mut by_table: BTreeMap<TableId, BTreeMap<GroupId, u64>> = BTreeMap::new();
+        for (group, last_index) in last_indexes {
+            if let Some(partition) = self.partitions.get(group) {
+                by_table.entry(partition.table).or_default().insert(*group, *last_index);
+            }
+        }
+        for (id, last_indexes) in by_table {
+            let Some(table) = self.tables.get_mut(&id) else { continue };
+            let is_repeated = table.forks.last().is_some_and(|fork| fork.last_indexes == last_indexes);
+            if is_repeated || table.streams.is_empty() {
+                continue;
+            }
+            table.add_fork(last_indexes.clone(), self.last_group, now_ms);
+            self.move_readers_back(id, &last_indexes, now_ms);
+        }
+    }
+
+    /// Moves the triggers and consumers of a table back to the forks, wherever the catalog has them beyond one.
+    fn move_readers_back(&mut self, id: TableId, last_indexes: &BTreeMap<GroupId, u64>, now_ms: u64) {
+        let table = &self.tables[&id];
+        let passed_fork = |shard: &ShardKey, position: &ShardPosition| {
+            let last_index = *last_indexes.get(&shard.group)?;
+            table.is_beyond(last_index, *shard, position).then(|| Cursor::after_entry(last_index))
+        };
+        for trigger in self.triggers.values_mut().filter(|trigger| trigger.table == id) {
+            for (shard, progress) in &mut trigger.shards {
+                if let Some(fork) = passed_fork(shard, &progress.furthest()) {
+                    progress.move_back(fork, now_ms);
+                }
+            }
+        }
+        let keys: Vec<_> = self.consumers.keys().filter(|(table, _)| *table == id).cloned().collect();
+        for key in keys {
+            let Some(consumer) = self.consumers.get_mut(&key) else { continue };
+            for (shard, state) in &mut consumer.shards {
+                if let Some(fork) = passed_fork(shard, &state.position) {
+                    state.move_back(fork);
+                }
+            }
+        }
+    }
+}
+
+impl ShardProgress {
+    /// The position of the lane that has come furthest.
+    fn furthest(&self) -> ShardPosition {
+        if self.is_done {
+            return ShardPosition::Done;
+        }
+        ShardPosition::At(self.lanes.iter().filter_map(|lane| lane.next).max())
+    }
+
+    fn move_back(&mut self, fork: Cursor, now_ms: u64) {
+        // The higher epoch outranks the checkpoint in the log.
+        self.epoch += 1;
+        let next = if self.is_done { Some(fork) } else { self.cursor().min(Some(fork)) };
+        self.lanes = vec![LaneProgress::at(next)];
+        self.is_done = false;
+        self.trouble = Some(Trouble::new(TRIGGER_TROUBLE.to_owned(), now_ms));
+    }
+}
+
+impl ConsumerShard {
+    fn move_back(&mut self, fork: Cursor) {
+        // With the higher epoch, the reports of the present owner are ignored.
+        self.epoch += 1;
+        self.gap_at = Some(fork);
+        self.position = match self.position.clone() {
+            ShardPosition::At(_) | ShardPosition::Done => ShardPosition::At(Some(fork)),
+            ShardPosition::Copying { after, .. } | ShardPosition::DoneCopying { after } => {
+                ShardPosition::Copying { after, next: Some(fork) }
+            }
+        };
+    }
+
+    /// Whether the next batch must tell that a recovery has lost changes which the consumer had passed.
+    pub fn owes_fork_gap(&self) -> bool {
+        !self.position.is_done() && self.gap_at.is_some_and(|fork| self.position.cursor() <= Some(fork))
+    }
+}
+
+#[cfg(test)]
+#[path = "timeline_test.rs"]
+mod tests;
