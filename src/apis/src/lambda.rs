@@ -88,7 +88,9 @@ impl From<Error> for Exception {
             | Error::TokenUsed
             | Error::InUse(_) => Self("ResourceConflictException", 409, message),
             Error::Overloaded => Self("TooManyRequestsException", 429, message),
-            Error::ConditionFailed { .. } | Error::Trimmed | Error::IteratorExpired => Self::invalid(message),
+            Error::ConditionFailed { .. } | Error::Trimmed | Error::LostPosition | Error::IteratorExpired => {
+                Self::invalid(message)
+            }
             Error::Unavailable(_) | Error::DiskFull | Error::Moved | Error::Unknown | Error::Internal => {
                 Self("ServiceException", 500, message)
             }

@@ -85,6 +85,7 @@ pub use routing::request::Vitals;
 pub use shards::{
     RecordsPage, ShardView,
     subscription::{NextShard, SubscriptionStart},
+    timeline::ReadTimeline,
 };
 pub(crate) use shards::{ShardRef, StreamView};
 pub use start::{Settings, StartError, StartedNode, start};
@@ -107,6 +108,7 @@ pub(crate) use shards::coverage::GetCoverage;
 pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
 pub(crate) use shards::search::{Extent, StreamSearch};
+pub(crate) use shards::timeline::check_generation;
 pub(crate) use shards::trimmer::log_retention_ms;
 pub(crate) use shards::{LOOKUPS_MAX, PAGE_BYTES, project};
 pub(crate) use start::{io_error, unreadable_catalog};

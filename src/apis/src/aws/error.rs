@@ -143,7 +143,7 @@ fn row(error: &Error) -> (u16, &'static str, &'static str) {
         Error::Cancelled(_) => (400, DYNAMODB, "TransactionCanceledException"),
         Error::InProgress => (400, DYNAMODB, "TransactionInProgressException"),
         Error::TokenUsed => (400, DYNAMODB, "IdempotentParameterMismatchException"),
-        Error::Trimmed => (400, DYNAMODB, "TrimmedDataAccessException"),
+        Error::Trimmed | Error::LostPosition => (400, DYNAMODB, "TrimmedDataAccessException"),
         Error::IteratorExpired => (400, DYNAMODB, "ExpiredIteratorException"),
         Error::Unavailable(_) | Error::Overloaded => (400, DYNAMODB, "ThrottlingException"),
         Error::DiskFull | Error::Moved => (503, SERVICE, "ServiceUnavailable"),

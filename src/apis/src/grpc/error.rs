@@ -34,7 +34,7 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::Cancelled(_) => (Code::FailedPrecondition, "TransactionCanceledException"),
         Error::InProgress => (Code::Aborted, "TransactionInProgressException"),
         Error::TokenUsed => (Code::FailedPrecondition, "IdempotentParameterMismatchException"),
-        Error::Trimmed => (Code::FailedPrecondition, "TrimmedDataAccessException"),
+        Error::Trimmed | Error::LostPosition => (Code::FailedPrecondition, "TrimmedDataAccessException"),
         Error::IteratorExpired => (Code::FailedPrecondition, "ExpiredIteratorException"),
         Error::Unavailable(_) | Error::DiskFull | Error::Moved => (Code::Unavailable, "ServiceUnavailable"),
         Error::Overloaded => (Code::ResourceExhausted, "ThrottlingException"),

@@ -19,7 +19,7 @@ use watertable_core::{
 use watertable_engine::{
     feeds::LogReader,
     guard::Guarded,
-    node::{CUT_OFF_CHECK_INTERVAL, Error, NextShard, SubscriptionStart},
+    node::{CUT_OFF_CHECK_INTERVAL, Error, NextShard, ReadTimeline, SubscriptionStart},
     operations::{streams, subscriptions},
 };
 use watertable_wire::rpc::wire::v1;
@@ -62,7 +62,7 @@ pub(super) async fn subscribe(
     };
     let resume =
         request.resume.iter().map(|it| (it.shard_id.as_str(), it.sequence_number.as_str())).collect();
-    let SubscriptionStart { positions, placed, trimmed, roots } =
+    let SubscriptionStart { positions, placed, trimmed, roots, timeline } =
         subscriptions::begin(caller, &arn, start_in(&request)?, resume).await?;
     let times = subscriptions::ResolvedTimes::new(caller, &arn, request.resolved_interval_ms)?;
     let opening = v1::SubscribeResponse {
@@ -85,6 +85,7 @@ pub(super) async fn subscribe(
         caller: caller.clone(),
         arn,
         positions,
+        timeline,
         opening: Mutex::new(opening),
         pages,
         sent,
@@ -112,6 +113,7 @@ struct Subscription {
     arn: StreamArn,
     /// Where it began.
     positions: Positions,
+    timeline: ReadTimeline,
     /// What only the first response says. Locked until that is queued.
     opening: Mutex<v1::SubscribeResponse>,
     pages: mpsc::Sender<Pushed>,
@@ -169,14 +171,14 @@ impl ShardTask {
     /// Pushes the records of the shard, and has its children followed. Returns early if the subscriber is gone.
     async fn push(&mut self) -> Result<(), Error> {
         let subscription = self.subscription.clone();
-        let Subscription { caller, arn, positions, pages, sent, .. } = &*subscription;
+        let Subscription { caller, arn, positions, timeline, pages, sent, .. } = &*subscription;
         let mut reader = LogReader::new(ShardPosition::At(self.cursor));
         if sent.is_some() {
             reader.wake_at_any_entry();
         }
         let last = loop {
             let read = tokio::select! {
-                read = subscriptions::poll(caller, arn, self.id, &mut reader, PAGE_RECORDS_MAX) => read,
+                read = subscriptions::poll(caller, arn, self.id, *timeline, &mut reader, PAGE_RECORDS_MAX) => read,
                 () = pages.closed() => return Ok(()),
             };
             let records = match read {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{SequenceNumber, ShardId, StreamArn, shard::ORDINAL_MAX, token};
-use crate::model::limits::ITERATOR_LIFE_MS;
+use crate::model::{id::Timeline, limits::ITERATOR_LIFE_MS};
 
 /// Where a reader of a shard starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +80,8 @@ pub struct ShardIterator {
     pub shard: ShardId,
     /// Where to continue.
     pub position: IteratorPosition,
+    /// The timeline of the table in which it was given out.
+    pub timeline: Timeline,
     /// When it was given out, ms since 1970.
     pub issued_ms: u64,
     /// Random, so that no two tokens have the same text.
@@ -115,13 +117,13 @@ impl ShardIterator {
             nonce: self.nonce,
         };
         let arn = self.stream.to_string();
-        format!("{arn}|{}", token::seal(&body, &arn, secret))
+        format!("{arn}|{}", token::seal_in(self.timeline, &body, &arn, secret))
     }
 
     /// Reads a token. Errors: it is malformed, forged or expired.
     pub fn open(text: &str, secret: &[u8], now_ms: u64) -> Result<Self, Error> {
         let (arn, rest) = text.split_once('|').ok_or(Error::Invalid)?;
-        let body: Body = token::open(rest, arn, secret).ok_or(Error::Invalid)?;
+        let (timeline, body): (_, Body) = token::open_in(rest, arn, secret).ok_or(Error::Invalid)?;
         if now_ms.saturating_sub(body.issued_ms) > ITERATOR_LIFE_MS {
             return Err(Error::Expired);
         }
@@ -129,6 +131,7 @@ impl ShardIterator {
             stream: StreamArn::parse(arn).ok_or(Error::Invalid)?,
             shard: ShardId { created_ms: body.created_ms, group: body.group.into() },
             position: body.position,
+            timeline,
             issued_ms: body.issued_ms,
             nonce: body.nonce,
         })
@@ -148,6 +151,7 @@ mod tests {
             },
             shard: ShardId { created_ms: 1_431_379_293_291, group: GroupId(9) },
             position: IteratorPosition::At(Cursor { index: 12, ordinal: 3 }),
+            timeline: Timeline::FIRST,
             issued_ms: 1000,
             nonce: 7,
         }
@@ -161,6 +165,12 @@ mod tests {
         ));
         assert_eq!(ShardIterator::open(&text, b"secret", 1000 + ITERATOR_LIFE_MS), Ok(token()));
         assert_eq!(ShardIterator::open(&text, b"secret", 1001 + ITERATOR_LIFE_MS), Err(Error::Expired));
+    }
+
+    #[test]
+    fn a_token_keeps_its_timeline() {
+        let forked = ShardIterator { timeline: Timeline(77), ..token() };
+        assert_eq!(ShardIterator::open(&forked.seal(b"secret"), b"secret", 1000), Ok(forked));
     }
 
     #[test]

@@ -8,6 +8,8 @@ use hmac::{Hmac, Mac};
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::Sha256;
 
+use crate::model::id::Timeline;
+
 const SIGNATURE_BYTES: usize = 16;
 const PREFIX: &str = "1|";
 
@@ -19,12 +21,28 @@ pub fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
 }
 
+/// Writes a position with the timeline that it belongs to. The timeline comes last, where older versions ignore it.
+pub fn seal_in(timeline: Timeline, position: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
+    if timeline.is_first() {
+        seal(position, purpose, secret)
+    } else {
+        seal(&(position, timeline), purpose, secret)
+    }
+}
+
 /// Reads the text; `None` if this cluster did not write it for this purpose.
 pub fn open<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<T> {
+    open_in(text, purpose, secret).map(|(_, value)| value)
+}
+
+/// Reads what [`seal_in`] has written.
+pub fn open_in<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<(Timeline, T)> {
     let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?;
     let (body, signature) = bytes.split_at_checked(bytes.len().checked_sub(SIGNATURE_BYTES)?)?;
     mac(purpose, secret, body).verify_truncated_left(signature).ok()?;
-    postcard::from_bytes(body).ok()
+    let (value, rest) = postcard::take_from_bytes(body).ok()?;
+    let timeline = if rest.is_empty() { Timeline::FIRST } else { postcard::from_bytes(rest).ok()? };
+    Some((timeline, value))
 }
 
 fn mac(purpose: &str, secret: &[u8], body: &[u8]) -> Hmac<Sha256> {

@@ -27,24 +27,21 @@ use watertable_core::{
     },
     delivery::Filter,
     expression::ast::Projection,
-    model::{
-        TableName, format,
-        id::{NodeId, TableId},
-    },
+    model::{TableName, format, id::NodeId},
     tree::CollectTree,
 };
 
 use self::{
     demand::Delivery,
     member::{ExclusiveStart, Member, MemberEvent, MemberRequest},
-    position::TablePosition,
+    position::{AFTER_GAP, TablePosition},
 };
 use super::{
     Error, Feeds, Lag, check_interval, is_at_risk, lock,
     progress::{checkpoint_holder, consumer_reader, decode_position},
     triggers::{check_filter, find_streams},
 };
-use crate::node::LOOKUPS_MAX;
+use crate::node::{LOOKUPS_MAX, ReadTimeline};
 
 /// Longest name of a consumer, bytes. Our own limit.
 pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 255;
@@ -142,10 +139,10 @@ impl Feeds {
     }
 
     /// A consumer's positions in all shards, as text that clients can start from.
-    pub(crate) fn position(&self, table: TableId, consumer: &Consumer) -> String {
+    pub(crate) fn position(&self, table: &Table, consumer: &Consumer) -> String {
         let positions = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
-        let position = TablePosition { table, positions: positions.collect_tree() };
-        position.seal(&self.node.catalog().secret)
+        let position = TablePosition { table: table.id, positions: positions.collect_tree() };
+        position.seal(table.timeline(), &self.node.catalog().secret)
     }
 
     /// Deletes a consumer; its members' calls end.
@@ -229,6 +226,7 @@ impl Feeds {
         self.node.catch_up().await?; // the consumer, or its table, may just have been deleted at another node
         let catalog = self.node.catalog();
         let table = catalog.table_read_by(&options.table, &options.name).ok_or_else(Error::no_table)?;
+        let timeline = ReadTimeline::of(table);
         let exists = catalog.consumers.contains_key(&(table.id, options.name.clone()));
         let (streams, positions) =
             if exists && !options.is_exclusive && options.start != ConsumerStart::Position {
@@ -238,7 +236,8 @@ impl Feeds {
                 (Some(streams), positions)
             };
         let start = options.is_exclusive.then(|| ExclusiveStart {
-            position: TablePosition { table: table.id, positions: positions.clone() }.seal(&catalog.secret),
+            position: TablePosition { table: table.id, positions: positions.clone() }
+                .seal(timeline.timeline(), &catalog.secret),
             timeline: format!("{}/{}/{}", catalog.cluster_id, table.id.0, table.recoveries),
             recoveries: table.recoveries,
         });
@@ -268,7 +267,7 @@ impl Feeds {
         let (outbox, events) = mpsc::channel(MESSAGES_MAX);
         self.node.spawn(
             "consumer",
-            Member::new(registration, table, created, start, interval, options).run(inbox, outbox),
+            Member::new(registration, table, timeline, created, start, interval, options).run(inbox, outbox),
         );
         Ok(Membership { requests, events })
     }
@@ -310,7 +309,8 @@ impl Feeds {
 
     fn saved_positions(&self, table: &Table, options: &OpenConsumer) -> Result<(Streams, Positions), Error> {
         let text = options.position.as_deref().unwrap_or_default();
-        let position = TablePosition::open(text, &self.node.catalog().secret).ok_or_else(|| {
+        let catalog = self.node.catalog();
+        let (issued_in, position) = TablePosition::open(text, &catalog.secret).ok_or_else(|| {
             Error::Invalid("this is not a consumer's position, or it is from another cluster".to_owned())
         })?;
         if position.table != table.id {
@@ -318,7 +318,15 @@ impl Feeds {
         }
         let first_ms = position.positions.keys().map(|shard| shard.stream_ms).min();
         let streams = Streams::Since(first_ms.unwrap_or(0));
-        Ok((streams, position.among(table, streams)))
+        if !position.is_lost(issued_in, &catalog, table) {
+            return Ok((streams, position.among(table, streams)));
+        }
+        if !options.is_exclusive {
+            return Err(Error::LostPosition);
+        }
+        // An exclusive member learns the table's timeline only by joining, and then makes a new copy.
+        let after_gap = streams.shards(table).map(|shard| (shard, ShardPosition::At(Some(AFTER_GAP))));
+        Ok((streams, after_gap.collect_tree()))
     }
 
     /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds. A deleted table and

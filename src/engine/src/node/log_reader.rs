@@ -157,6 +157,7 @@ impl PageRequest {
             wakes_at_any_entry,
             consistent: false,
             last_index: None,
+            timeline: None,
         }
     }
 }

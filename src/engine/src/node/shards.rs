@@ -10,6 +10,7 @@ pub(super) mod reader;
 mod recent_chunks;
 pub(super) mod search;
 pub(super) mod subscription;
+pub(super) mod timeline;
 pub(super) mod trimmer;
 pub(super) mod unlisted;
 
@@ -26,6 +27,7 @@ use watertable_core::{
     stream::{Cursor, Record, RecordBuilder, SequenceNumber, ShardId, Start, StreamArn},
 };
 
+use self::timeline::{ReadTimeline, timeline_of};
 use super::{
     Error, Node,
     log_reader::PageRequest,
@@ -149,6 +151,7 @@ impl ShardRef {
             wakes_at_any_entry: false,
             consistent: false,
             last_index: None,
+            timeline: None,
         }
     }
 }
@@ -373,6 +376,7 @@ impl Node {
                 self.learn_rollovers(arn).await;
             }
         }
+        ReadTimeline::of(resolved.table()).ensure_current(&self.catalog())?;
         let projection = RecordBuilder {
             group: span.id.group,
             numbering: resolved.catalog.numbering(arn.stream_ms, span.id.group),
@@ -392,6 +396,8 @@ impl Node {
         &self,
         request: RecordsRequest,
     ) -> Result<(ChangePage, bool), Error> {
+        let timeline = timeline_of(&self.catalog(), request.group);
+        let request = RecordsRequest { timeline: Some(timeline), ..request };
         let local = self.replica(request.group).filter(|_| !self.is_left_behind(request.group));
         let page = match &local {
             // Read locally if this replica knows the shard; otherwise use another one.

@@ -202,7 +202,7 @@ async fn describe_from_local_catalog(
         // During a copy, it contains keys of items.
         position: caller
             .authorize_records(&table.name)
-            .map(|()| caller.feeds().position(*id, consumer))
+            .map(|()| caller.feeds().position(table, consumer))
             .unwrap_or_default(),
         shards,
         later_shards,

@@ -133,9 +133,16 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
     let Selection { from_ms, to_ms, .. } = request.selection;
     let secret = caller.node().catalog().secret;
     let purpose = format!("search {arn} {from_ms} {:?}", (to_ms, hash, request.order));
+    let timeline = search.table().timeline();
     let Token { stretches, entries, complete_from_ms } = match &request.token {
-        Some(text) => token::open(text, &purpose, &secret)
-            .ok_or_else(|| invalid("the page token is not of this search"))?,
+        Some(text) => {
+            let opened = token::open_in(text, &purpose, &secret);
+            let (issued_in, token) = opened.ok_or_else(|| invalid("the page token is not of this search"))?;
+            if issued_in != timeline {
+                return Err(Error::LostPosition);
+            }
+            token
+        }
         None => {
             let extent = search.locate(from_ms, to_ms.map(|ms| ms.saturating_add(LATE_MS)), hash).await?;
             let entries = extent.stretches.iter().map(Stretch::entries).sum();
@@ -147,7 +154,7 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
     let stretches = pager.fill(stretches, limit).await?;
     let left: u64 = stretches.iter().map(Stretch::entries).sum();
     let rest = Token { stretches, entries, complete_from_ms: pager.page.complete_from_ms };
-    let next = (!rest.stretches.is_empty()).then(|| token::seal(&rest, &purpose, &secret));
+    let next = (!rest.stretches.is_empty()).then(|| token::seal_in(timeline, &rest, &purpose, &secret));
     Ok(Page { next, progress: 1.0 - left as f32 / entries.max(1) as f32, ..pager.page })
 }
 

@@ -4,15 +4,22 @@ use std::{ops::Range, time::Duration};
 
 use tokio::time::Instant;
 use watertable_core::{
-    catalog::Command,
-    model::{Item, TableName, codec::decode_item},
+    catalog::{Command, ShardKey, ShardPosition},
+    model::{
+        Item, TableName,
+        codec::decode_item,
+        id::{GroupId, Timeline},
+    },
     stream::{Cursor, IteratorPosition, Record, SequenceNumber, ShardId, ShardIterator, Start, StreamArn},
 };
 
 use super::{cut_to_page, invalid, page_size, subscriptions, tables};
 use crate::{
     guard::Guarded,
-    node::{Error, RecordsPage, ShardRef, ShardView, StreamView, log_reader::PageRequest},
+    node::{
+        Error, ReadTimeline, RecordsPage, ShardRef, ShardView, StreamView, check_generation,
+        log_reader::PageRequest,
+    },
 };
 
 /// Most entries in a page of streams or shards.
@@ -126,10 +133,18 @@ pub async fn iterator(
 ) -> Result<String, Error> {
     let stream = authorize(caller, stream_arn)?;
     let shard = listed_shard(caller, &stream, shard_id(shard)?, &from).await?;
+    let timeline = ReadTimeline::of_stream(caller.node(), &stream, Timeline::FIRST).await?;
     let cursor = start_cursor(caller, &stream, shard, from).await?;
+    timeline.ensure_current(&caller.node().catalog())?;
     let position = cursor.map_or(IteratorPosition::TrimHorizon, IteratorPosition::At);
-    let token =
-        ShardIterator { stream, shard, position, issued_ms: caller.now_ms(), nonce: caller.node().random() };
+    let token = ShardIterator {
+        stream,
+        shard,
+        position,
+        timeline: timeline.timeline(),
+        issued_ms: caller.now_ms(),
+        nonce: caller.node().random(),
+    };
     Ok(token.seal(&caller.node().catalog().secret))
 }
 
@@ -195,14 +210,26 @@ async fn start_cursor(
 async fn cursor(caller: &Guarded, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
     let number = sequence_number(text)?;
     let view = caller.node().stream(stream).await?.shards.into_iter().find(|view| view.id == shard);
-    let inside = view.is_none_or(|view| {
-        number.generation == view.starting.generation && view.ending.is_none_or(|ending| number <= ending)
-    });
-    if inside {
+    check_number(caller, stream, shard.group, number).await?;
+    if view.is_none_or(|view| view.ending.is_none_or(|ending| number <= ending)) {
         Ok(Cursor::at(number))
     } else {
         Err(invalid(format!("Invalid SequenceNumber: {text} lies outside the shard")))
     }
+}
+
+/// Errors: `LostPosition` or `Invalid` if the partition has another generation at the place of a sequence number.
+async fn check_number(
+    caller: &Guarded,
+    stream: &StreamArn,
+    group: GroupId,
+    number: SequenceNumber,
+) -> Result<(), Error> {
+    let check = || check_generation(&caller.node().catalog(), stream.stream_ms, group, number);
+    if check().is_err() {
+        caller.node().catch_up().await?; // this node may not have heard of a recovery yet
+    }
+    check()
 }
 
 /// Whether the leader confirms that no change which was acknowledged before this call follows an iterator.
@@ -239,6 +266,11 @@ pub async fn records(
         IteratorPosition::TrimHorizon => None,
         IteratorPosition::At(cursor) => Some(cursor),
     };
+    let timeline = ReadTimeline::of_stream(caller.node(), &token.stream, token.timeline).await?;
+    // The end of a shard, as `LATEST` names it, is no place in the log.
+    let position = ShardPosition::At(cursor.filter(|cursor| *cursor != Cursor::END));
+    let shard = ShardKey { stream_ms: token.stream.stream_ms, group: token.shard.group };
+    timeline.ensure_kept(&caller.node().catalog(), token.timeline, shard, &position)?;
     let page = match caller
         .node()
         .records(&token.stream, ShardRef::Listed(token.shard), PageRequest::at_once(cursor, limit))
@@ -252,10 +284,16 @@ pub async fn records(
     if let Some(cursor) = cursor.filter(|_| page.next.is_none() && page.records.is_empty()) {
         Box::pin(caller.node().check_descendants(&token.stream, token.shard, cursor)).await?;
     }
+    timeline.ensure_current(&caller.node().catalog())?;
     let next = page.next.map(|cursor| {
-        let position = IteratorPosition::At(cursor);
-        ShardIterator { position, issued_ms: caller.now_ms(), nonce: caller.node().random(), ..token }
-            .seal(&secret)
+        let next = ShardIterator {
+            position: IteratorPosition::At(cursor),
+            timeline: timeline.timeline(),
+            issued_ms: caller.now_ms(),
+            nonce: caller.node().random(),
+            ..token
+        };
+        next.seal(&secret)
     });
     Ok((page, next))
 }
@@ -270,12 +308,20 @@ pub async fn changes_of_item(
     after: Option<&str>,
 ) -> Result<(Vec<Record>, Option<SequenceNumber>), Error> {
     let (stream, started) = (authorize(caller, stream_arn)?, Instant::now());
-    let after = after.map(sequence_number).transpose()?.map(Cursor::at);
+    let after_number = after.map(sequence_number).transpose()?;
+    let after = after_number.map(Cursor::at);
     if after.is_none() && time_ms.start > caller.now_ms() {
         return Err(invalid("Timestamp must not be in the future"));
     }
     let (mut found, mut bytes) = (Vec::new(), 0);
-    for (group, closed) in caller.node().lineage_of(&stream, key).await? {
+    let lineage = caller.node().lineage_of(&stream, key).await?;
+    if let Some(number) = after_number
+        && let Some((group, _)) =
+            lineage.iter().find(|(_, closed)| closed.is_none_or(|closed| number.index <= closed))
+    {
+        check_number(caller, &stream, *group, number).await?;
+    }
+    for (group, closed) in lineage {
         if closed.zip(after).is_some_and(|(closed, after)| closed < after.index) {
             continue;
         }

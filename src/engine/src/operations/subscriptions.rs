@@ -16,7 +16,7 @@ use super::streams::sequence_number;
 use crate::{
     feeds::{LogReader, Resolver, StreamShard, check_interval},
     guard::Guarded,
-    node::{Error, NextShard, ShardRef, SubscriptionStart},
+    node::{Error, NextShard, ReadTimeline, ShardRef, SubscriptionStart},
 };
 
 /// How often to check whether a stream has been turned on, or a shard has children.
@@ -46,6 +46,7 @@ pub async fn poll(
     caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
+    timeline: ReadTimeline,
     reader: &mut LogReader,
     limit: usize,
 ) -> Result<Option<Vec<Record>>, Error> {
@@ -53,6 +54,7 @@ pub async fn poll(
         .next(&StreamShard { node: caller.node(), stream, shard: ShardRef::Listed(shard) }, limit)
         .await;
     caller.node().ensure_not_frozen()?;
+    timeline.ensure_current(&caller.node().catalog())?;
     caller.authorize_stream(stream).and(records)
 }
 

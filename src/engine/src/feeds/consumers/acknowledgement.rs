@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{ConsumerKey, ConsumerShard, ShardKey, ShardPosition},
-    model::format,
-    partition::{Checkpoint, ReaderId, StepResult, TransactionStep, Write, WriteAction},
+    model::{format, id::Timeline},
+    partition::{Checkpoint, ReaderId, StepResult, TransactionStep, Write, WriteAction, table_and_hash},
     stream::token,
 };
 
@@ -33,14 +33,25 @@ pub(crate) struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    pub(crate) fn seal(&self, secret: &[u8]) -> String {
-        token::seal(self, PURPOSE, secret)
+    pub(crate) fn seal(&self, timeline: Timeline, secret: &[u8]) -> String {
+        token::seal_in(timeline, self, PURPOSE, secret)
     }
 
     /// Seals it so that it is accepted only while batch `after` is the last one whose acknowledgement is stored.
-    pub(crate) fn seal_after(&self, after: u64, secret: &[u8]) -> String {
-        token::seal(&(after, self), NEXT_PURPOSE, secret)
+    pub(crate) fn seal_after(&self, after: u64, timeline: Timeline, secret: &[u8]) -> String {
+        token::seal_in(timeline, &(after, self), NEXT_PURPOSE, secret)
     }
+}
+
+/// The write that an acknowledgement stands for, and the timeline in which it was issued.
+fn open(text: &str, secret: &[u8]) -> Option<(Timeline, Write)> {
+    if let Some((timeline, (after, Acknowledgement { key, reader, to }))) =
+        token::open_in(text, NEXT_PURPOSE, secret)
+    {
+        return Some((timeline, Write::new(key, WriteAction::AcknowledgeNext { reader, after, to })));
+    }
+    let (timeline, Acknowledgement { key, reader, to }) = token::open_in(text, PURPOSE, secret)?;
+    Some((timeline, Write::new(key, WriteAction::Acknowledge(reader, to))))
 }
 
 impl Feeds {
@@ -55,16 +66,19 @@ impl Feeds {
 
     /// The part of a transaction that acknowledges a batch.
     pub(crate) fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
-        let secret = &self.node.catalog().secret;
-        if let Some((after, Acknowledgement { key, reader, to })) =
-            token::open(acknowledgement, NEXT_PURPOSE, secret)
-        {
-            return Ok(Write::new(key, WriteAction::AcknowledgeNext { reader, after, to }));
-        }
-        let opened = token::open(acknowledgement, PURPOSE, secret);
+        let catalog = self.node.catalog();
         let invalid = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
-        let Acknowledgement { key, reader, to } = opened.ok_or_else(invalid)?;
-        Ok(Write::new(key, WriteAction::Acknowledge(reader, to)))
+        let (issued_in, mut write) = open(acknowledgement, &catalog.secret).ok_or_else(invalid)?;
+        let table = table_and_hash(&write.key).and_then(|(table, _)| catalog.tables.get(&table));
+        if table.is_some_and(|table| issued_in < table.timeline())
+            && let WriteAction::Acknowledge(_, to) | WriteAction::AcknowledgeNext { to, .. } =
+                &mut write.action
+        {
+            // The batch may have changes that a recovery has lost. No stored checkpoint comes before number 0, so the
+            // transaction is cancelled as that of a former owner is.
+            to.number = 0;
+        }
+        Ok(write)
     }
 
     /// Where a consumer is in a shard that has a new owner. From then on, no transaction of a former owner can move it.

@@ -41,7 +41,7 @@ use crate::feeds::{
     Error, Feeds, is_at_risk,
     progress::{consumer_reader, encode_checkpoint},
 };
-use crate::node::log_reader::RETRY_DELAY;
+use crate::node::{ReadTimeline, log_reader::RETRY_DELAY};
 
 /// How long a program has to acknowledge what it was sent from a shard that is to go to another member.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -182,12 +182,14 @@ pub(super) struct Member {
     idle_check: Option<BoxFuture<'static, bool>>,
     /// If the member is exclusive: how often the table was recovered before it joined.
     recoveries: Option<u32>,
+    timeline: ReadTimeline,
 }
 
 impl Member {
     pub(crate) fn new(
         registration: Registration,
         table: TableId,
+        timeline: ReadTimeline,
         created: bool,
         start: Option<ExclusiveStart>,
         resolved_interval: Option<Duration>,
@@ -208,6 +210,7 @@ impl Member {
             resolved: resolved_interval
                 .map(|it| ResolvedTimes::new(registration.feeds.clone(), key.clone(), it)),
             recoveries: start.as_ref().map(|start| start.recoveries),
+            timeline,
             feeds: registration.feeds.clone(),
             key,
             id: registration.member,
@@ -282,6 +285,7 @@ impl Member {
             if self.recoveries.is_some_and(|recoveries| recoveries != table.recoveries) {
                 return Err(Error::unavailable("a partition of the table was recovered"));
             }
+            self.timeline.ensure_current(&now)?;
             self.look_up_positions(consumer);
             self.sync_ownership(consumer, table);
             if consumer.has_ended(table) && self.events.is_empty() {
@@ -564,9 +568,9 @@ impl Member {
             let acknowledgement = Acknowledgement { key, reader, to };
             let secret = &self.feeds.node.catalog().secret;
             if is_sequential {
-                acknowledgement.seal_after(owned.number, secret)
+                acknowledgement.seal_after(owned.number, self.timeline.timeline(), secret)
             } else {
-                acknowledgement.seal(secret)
+                acknowledgement.seal(self.timeline.timeline(), secret)
             }
         });
         if !is_copy {
@@ -588,7 +592,7 @@ impl Member {
             positions.insert(*shard, position.clone());
         }
         let (table, _) = self.key;
-        TablePosition { table, positions }.seal(&self.feeds.node.catalog().secret)
+        TablePosition { table, positions }.seal(self.timeline.timeline(), &self.feeds.node.catalog().secret)
     }
 
     fn on_request(&mut self, request: MemberRequest, table: &Table) -> Result<(), Error> {

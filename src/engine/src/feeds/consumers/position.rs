@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use watertable_core::{
-    catalog::{ShardKey, ShardPosition, Streams, Table},
-    model::id::TableId,
+    catalog::{Catalog, ShardKey, ShardPosition, Streams, Table},
+    model::id::{TableId, Timeline},
     stream::{Cursor, token},
 };
 
@@ -25,13 +25,24 @@ pub(crate) struct TablePosition {
 }
 
 impl TablePosition {
-    pub(crate) fn seal(&self, secret: &[u8]) -> String {
-        token::seal(self, PURPOSE, secret)
+    pub(crate) fn seal(&self, timeline: Timeline, secret: &[u8]) -> String {
+        token::seal_in(timeline, self, PURPOSE, secret)
     }
 
     /// Parses a position; `None` if this cluster did not issue it.
-    pub(crate) fn open(text: &str, secret: &[u8]) -> Option<Self> {
-        token::open(text, PURPOSE, secret)
+    pub(crate) fn open(text: &str, secret: &[u8]) -> Option<(Timeline, Self)> {
+        token::open_in(text, PURPOSE, secret)
+    }
+
+    /// Whether a recovery has lost changes before it. The partitions that are gone do not count:
+    /// [`among`](Self::among) reports a gap for them.
+    pub(crate) fn is_lost(&self, issued_in: Timeline, catalog: &Catalog, table: &Table) -> bool {
+        let is_gone = |shard: &ShardKey| {
+            let was_forked = table.forks.iter().any(|fork| fork.last_indexes.contains_key(&shard.group));
+            was_forked && !catalog.partitions.contains_key(&shard.group)
+        };
+        let mut positions = self.positions.iter().filter(|(shard, _)| !is_gone(shard));
+        positions.any(|(shard, position)| table.has_lost(issued_in, *shard, position))
     }
 
     /// The positions in the shards that are left. If one that has retired was not read to its end, the oldest shards that
@@ -76,8 +87,8 @@ mod tests {
             (shard(8, 3), ShardPosition::Done),
         ]);
         let position = TablePosition { table: TableId(4), positions };
-        let text = position.seal(b"secret");
-        assert_eq!(TablePosition::open(&text, b"secret"), Some(position));
+        let text = position.seal(Timeline(7), b"secret");
+        assert_eq!(TablePosition::open(&text, b"secret"), Some((Timeline(7), position)));
         assert_eq!(TablePosition::open(&text, b"other"), None);
         for bad in ["", "1|", "1|AAAA", "x", &text[..text.len() - 2], &text[2..]] {
             assert_eq!(TablePosition::open(bad, b"secret"), None, "{bad}");

@@ -6,7 +6,7 @@ use watertable_core::{
     expression::ast::Projection,
     model::{
         format::{self, Unreadable},
-        id::{GroupId, TableId, TransactionInfo, TriggerId},
+        id::{GroupId, TableId, Timeline, TransactionInfo, TriggerId},
     },
     partition::{Checkpoint, KeyRange, PageLimits, ReaderId, Select, Write},
     planner::Usage,
@@ -203,6 +203,9 @@ pub(crate) struct RecordsRequest {
     /// No later entry is read. Since format 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_index: Option<u64>,
+    /// The timeline that the reader knows. A replica that knows a later one refuses. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Timeline>,
 }
 
 /// Records of a shard, as logged (images encoded).

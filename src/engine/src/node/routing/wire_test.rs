@@ -134,6 +134,7 @@ fn requests_of_log_readers_keep_their_encoding() {
     check(Locate { stream_ms, start }, In::Locate { stream_ms, start }, Out::Locate(Cursor::default()));
     let records = RecordsRequest {
         last_index: None,
+        timeline: None,
         wakes_at_any_entry: false,
         group,
         stream_ms,

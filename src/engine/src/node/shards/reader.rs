@@ -17,7 +17,7 @@ use watertable_core::{
 use watertable_log as log;
 use watertable_raft::PartitionState;
 
-use super::offload::Offloaded;
+use super::{offload::Offloaded, timeline::timeline_of};
 use crate::node::{
     Error, Node,
     replica::handle::Replica,
@@ -133,6 +133,9 @@ impl Node {
         replica: &Replica,
         request: RecordsRequest,
     ) -> Result<ChangePage, Error> {
+        if request.timeline.is_some_and(|known| known < timeline_of(&self.catalog(), request.group)) {
+            return Err(Error::unavailable("the reader's node has not heard of a recovery yet"));
+        }
         let mut published = replica.state.clone();
         let deadline = tokio::time::Instant::now() + Duration::from_millis(request.wait_ms);
         let mut cursor = request.cursor;

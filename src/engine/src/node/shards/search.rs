@@ -12,7 +12,7 @@ use watertable_core::{
 };
 use watertable_raft::PartitionState;
 
-use super::{LOOKUPS_MAX, PAGE_BYTES, StreamRef, reader::time_of};
+use super::{LOOKUPS_MAX, PAGE_BYTES, StreamRef, reader::time_of, timeline::ReadTimeline};
 use crate::node::{
     Error, LoggedChange, Node, RecordsRequest, Replica,
     routing::{partition::PartitionRequest, request::Locate},
@@ -224,8 +224,10 @@ impl StreamSearch {
             wakes_at_any_entry: false,
             consistent: false,
             last_index: Some(last),
+            timeline: None,
         };
         let (page, _) = self.node.read_confirmed_records(request).await?;
+        ReadTimeline::of(self.table()).ensure_current(&self.node.catalog())?;
         self.node.metrics().record_searched(page.changes.len());
         if page.next == Some(from) {
             return Err(Error::unavailable(format!(

@@ -8,7 +8,10 @@ use watertable_core::{
     stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
 };
 
-use super::{LOOKUPS_MAX, ShardRef, StreamRef};
+use super::{
+    LOOKUPS_MAX, ShardRef, StreamRef,
+    timeline::{ReadTimeline, check_generation},
+};
 use crate::node::{Error, Node, routing::request::RecordsRequest};
 
 /// A shard that a subscription is to read.
@@ -32,6 +35,8 @@ pub struct SubscriptionStart {
     pub trimmed: Vec<ShardId>,
     /// The shards to read first.
     pub roots: Vec<NextShard>,
+    /// The timeline in which the positions were checked.
+    pub timeline: ReadTimeline,
 }
 
 impl From<Gap> for Error {
@@ -52,11 +57,16 @@ impl Node {
         self.learn_of(arn, &resume.keys().copied().collect::<Vec<_>>()).await?;
         let mut resolved = self.look_up(|catalog| self.find_stream(catalog, arn)).await?;
         self.ensure_reaches_a_replica(resolved.table)?;
-        if resolved.known(resume)?.len() < resume.len() {
-            self.catch_up().await?; // another node may have shown these shards
+        if !resolved.known(resume).is_ok_and(|known| known.len() == resume.len()) {
+            self.catch_up().await?; // another node may have shown these shards, or numbers from after a recovery
             resolved = self.find_stream(&self.catalog(), arn)?;
         }
         let mut positions = resolved.known(resume)?;
+        let timeline = ReadTimeline::of(resolved.table());
+        if positions.len() < resume.len() && !timeline.timeline().is_first() {
+            // Such a shard began in the history that a recovery has lost.
+            return Err(Error::LostPosition);
+        }
         let named: BTreeSet<ShardId> = positions.keys().copied().collect();
         let tree = resolved.catalog.shard_tree(resolved.stream()?);
         tree.check_ends(&positions)?;
@@ -84,7 +94,7 @@ impl Node {
         placed.extend(unplaced_roots.filter_map(|root| Some((root.id, root.start?.1))));
         let is_continued = |id: &ShardId| roots.iter().any(|root| tree.is_ancestor(*id, root.id));
         let trimmed = named.into_iter().filter(is_continued).collect();
-        Ok(SubscriptionStart { positions, placed, trimmed, roots })
+        Ok(SubscriptionStart { positions, placed, trimmed, roots, timeline })
     }
 
     /// The shards that a subscription reads after one that has ended, with its last cursor there; `None` while this node's
@@ -192,10 +202,9 @@ impl StreamRef {
         for (id, number) in
             resume.iter().filter(|(id, _)| id.group.0 <= self.catalog.last_group && !tree.is_too_new(**id))
         {
-            let generation =
-                self.catalog.partitions.get(&id.group).map_or(number.generation, |it| it.generation);
+            check_generation(&self.catalog, self.stream_ms, id.group, *number)?;
             let closed = stream.shards.get(&id.group).and_then(|shard| shard.closed);
-            if number.generation != generation || closed.is_some_and(|closed| number.index > closed) {
+            if closed.is_some_and(|closed| number.index > closed) {
                 return Err(Error::Invalid(format!(
                     "Invalid SequenceNumber: {number} lies outside the shard"
                 )));
