@@ -177,6 +177,8 @@ pub(crate) struct SourceState {
     /// Whether its table has another stream, or is another table.
     pub is_replaced: bool,
     pub retention_ms: u64,
+    /// See [`Origin::timeline`](crate::Origin::timeline).
+    pub timeline: u64,
 }
 
 #[derive(Clone, Debug)]

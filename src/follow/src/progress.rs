@@ -32,6 +32,9 @@ pub struct Origin {
     /// The sequence number after which each of them is read, if the source names one.
     #[serde(default)]
     pub(crate) starts: BTreeMap<String, String>,
+    /// The timeline of the source's table, if the source is Watertable. A recovery there begins another.
+    #[serde(default)]
+    pub(crate) timeline: u64,
 }
 
 impl Origin {

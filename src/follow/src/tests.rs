@@ -69,6 +69,18 @@ fn a_promotion_says_how_it_knows() {
 }
 
 #[test]
+fn after_a_recovery_of_the_source_only_a_comparison_proves_the_copy() {
+    let mut story = Story::new(true);
+    story.world.model.timeline += 1;
+    story.assert_promoted(Proof::Compared);
+
+    let mut story = Story::new(true);
+    story.world.model.timeline += 1;
+    story.world.model.source.pop_first().expect("an item whose insertion the recovery loses");
+    assert!(matches!(story.promote(|_| {}), Some(Outcome::Failed(Error::Differs(_)))));
+}
+
+#[test]
 fn a_promotion_waits_for_writers_but_not_for_expiries() {
     for is_confirming in [false, true] {
         let write = |world: &mut World| {

@@ -127,6 +127,7 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
         retention_ms: table.retention_ms,
         table_arn: table_arn(&table.name),
         indexes: indexes_out(table),
+        timeline: table.timeline().0,
         splits_pending: u32::try_from(tables::splits_pending(caller, table)).unwrap_or(u32::MAX),
         time_to_live: table.expiry.as_ref().map(|(attribute, _)| v1::TimeToLiveSpecification {
             enabled: true,

@@ -61,6 +61,8 @@ pub(super) struct Replication {
     shards: BTreeMap<String, Shard>,
     listing: Listing,
     is_listed: bool,
+    /// Whether the source was recovered after the copy began. The copy may then have changes that the source has lost.
+    is_source_recovered: bool,
     has_orphans: bool,
     /// Since when one of these has been open, by the monotonic clock.
     orphaned_ms: Option<u64>,
@@ -97,6 +99,7 @@ impl Replication {
             shards: BTreeMap::new(),
             listing: Listing::default(),
             is_listed: false,
+            is_source_recovered: false,
             has_orphans: false,
             orphaned_ms: None,
             obsolete: Vec::new(),
@@ -313,7 +316,9 @@ impl Replication {
             response => return Err(unexpected(response)),
         }
         if let Err(Gap) = result {
-            self.end = Some(End::Gap(format!("records of {id} were trimmed before they were read")));
+            self.end = Some(End::Gap(format!(
+                "records of {id} were trimmed before they were read, or a recovery of the source has lost some"
+            )));
         }
         Ok(())
     }
@@ -327,6 +332,7 @@ impl Replication {
 
     fn on_listed(&mut self, listed: &Listed, source: SourceState, now: Now) {
         self.is_listed = true;
+        self.is_source_recovered |= source.timeline != self.origin.timeline;
         self.retention_ms = self.origin.retention_ms.min(source.retention_ms);
         let known = self
             .shards
@@ -420,6 +426,7 @@ impl Replication {
     /// Whether it is proved that no record has been missed so far.
     pub(super) fn is_whole(&self) -> bool {
         !self.has_orphans
+            && !self.is_source_recovered
             && !matches!(self.end, Some(End::Gap(_)))
             && self.shards.values().all(|shard| shard.progress.is_whole)
     }
@@ -481,7 +488,8 @@ impl Replication {
                 .first()
                 .map_or(now.source_ms.saturating_sub(self.origin.began_ms), |(_, lag_ms)| *lag_ms),
             confirmed: self.is_confirming() && self.is_whole(),
-            may_have_gap: self.shards.values().any(|shard| !shard.progress.is_whole),
+            may_have_gap: self.is_source_recovered
+                || self.shards.values().any(|shard| !shard.progress.is_whole),
             shard_lag_ms: lags.into_iter().take(REPORTED_MAX).collect_tree(),
             errors: slots
                 .filter_map(|(name, slot)| Some((name, slot.error.clone()?)))

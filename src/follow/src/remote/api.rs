@@ -256,4 +256,6 @@ impl Operation for DescribeOwnTable<'_> {
 pub(super) struct OwnTable {
     pub table: Option<Box<OwnTable>>,
     pub retention_ms: Option<u64>,
+    #[serde(default)]
+    pub timeline: u64,
 }

@@ -12,6 +12,7 @@ use watertable_sdk::Fault;
 use super::{
     Destination, Source,
     api::{self, Description},
+    source::OwnTable,
     table::{POLL, Table},
 };
 use crate::{Error, Origin, RELEASE_TIMEOUT, machine::ListedShard};
@@ -280,7 +281,9 @@ async fn begin(
     mut origin: Origin,
 ) -> Result<(Origin, BTreeMap<String, String>), Error> {
     origin.expiry = Table { client: &source.tables, name: &origin.table }.expiry().await?;
-    origin.retention_ms = source.retention_ms(&origin.table, &table.table_arn).await?;
+    let own = source.own_table(&origin.table, &table.table_arn).await?.unwrap_or(OwnTable::OF_DYNAMODB);
+    origin.retention_ms = own.retention_ms;
+    origin.timeline = own.timeline;
     origin.key = table.key_names();
     origin.items = table.item_count;
     let leaves = find_leaves(source, &origin.stream_arn).await?;

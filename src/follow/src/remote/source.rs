@@ -39,6 +39,23 @@ pub struct Outlook {
     pub read_units: u64,
 }
 
+/// What Watertable tells of a table, and DynamoDB does not.
+#[derive(Clone, Copy)]
+pub(super) struct OwnTable {
+    /// How long its records are kept now.
+    pub retention_ms: u64,
+    pub timeline: u64,
+}
+
+impl OwnTable {
+    /// What holds for every table of DynamoDB.
+    pub(super) const OF_DYNAMODB: Self = Self { retention_ms: RETENTION_MS, timeline: 0 };
+
+    fn of(described: &api::OwnTable) -> Self {
+        Self { retention_ms: described.retention_ms.unwrap_or(RETENTION_MS), timeline: described.timeline }
+    }
+}
+
 fn of_stream(fault: Fault) -> Failure {
     match fault {
         _ if fault.is("ExpiredIteratorException") => Failure::IteratorExpired,
@@ -66,19 +83,16 @@ impl Source {
         !self.tables.is_aws() && arn.contains(":000000000000:")
     }
 
-    /// How long it keeps a table's records now. Only Watertable has another retention, and tells it.
-    pub(super) async fn retention_ms(&self, table_name: &str, arn: &str) -> Result<u64, Fault> {
+    /// What only Watertable tells of a table; `None` if the source does not tell it.
+    pub(super) async fn own_table(&self, table_name: &str, arn: &str) -> Result<Option<OwnTable>, Fault> {
         if !self.may_be_watertable(arn) {
-            return Ok(RETENTION_MS);
+            return Ok(None);
         }
         match self.tables.call(&api::DescribeOwnTable { table_name }).await {
-            Ok(own) => Ok(own
-                .table
-                .and_then(|table| table.retention_ms)
-                .or(own.retention_ms)
-                .unwrap_or(RETENTION_MS)),
+            Ok(api::OwnTable { table: Some(table), .. }) => Ok(Some(OwnTable::of(&table))),
+            Ok(table) => Ok(Some(OwnTable::of(&table))),
             Err(fault @ Fault::Unavailable(_)) => Err(fault),
-            Err(Fault::Refused { .. } | Fault::Unknown(_)) => Ok(RETENTION_MS),
+            Err(Fault::Refused { .. } | Fault::Unknown(_)) => Ok(None),
         }
     }
 
@@ -113,10 +127,11 @@ impl Source {
 
     pub(super) async fn state(&self, origin: &Origin) -> Result<SourceState, Fault> {
         let table = self.describe(&origin.table).await?;
-        Ok(SourceState {
-            is_replaced: self.is_replaced(origin, table.as_ref()).await?,
-            retention_ms: self.retention_ms(&origin.table, &origin.stream_arn).await?,
-        })
+        let is_replaced = self.is_replaced(origin, table.as_ref()).await?;
+        // A deleted table is not described any more.
+        let undescribed = OwnTable { timeline: origin.timeline, ..OwnTable::OF_DYNAMODB };
+        let own = self.own_table(&origin.table, &origin.stream_arn).await?.unwrap_or(undescribed);
+        Ok(SourceState { is_replaced, retention_ms: own.retention_ms, timeline: own.timeline })
     }
 
     /// Asks the source what a promotion can expect.

@@ -80,6 +80,8 @@ pub(super) struct Model {
     spool: BTreeMap<(String, u64), Vec<Write>>,
     /// How many keys were looked up at the source.
     pub source_lookups: u64,
+    /// Rises with a recovery of the source.
+    pub timeline: u64,
 }
 
 fn name_of(entry: &Entry) -> String {
@@ -104,6 +106,7 @@ impl Model {
             entries: BTreeMap::new(),
             spool: BTreeMap::new(),
             source_lookups: 0,
+            timeline: 0,
         }
     }
 
@@ -205,6 +208,7 @@ impl Model {
             Request::DescribeSource => Response::Source(SourceState {
                 is_replaced: self.stream == Stream::Replaced,
                 retention_ms: RETENTION_MS,
+                timeline: self.timeline,
             }),
             Request::ListShards { after } => self.list(after),
             Request::GetIterator { shard, after } => {
