@@ -300,6 +300,7 @@ impl Committed {
             new_image: record.new_image.as_deref().map(item),
             old_image: record.old_image.as_deref().map(item),
             size_bytes: record.size_bytes as u64,
+            writer: None,
             is_expiry: change.is_expiry,
             committed_ms: self.committed_ms,
             transaction: self.transaction.map(|it| (it.transaction.to_string(), it.changes)),

@@ -104,6 +104,7 @@ fn write(n: usize, action: WriteAction, condition: Option<Condition>) -> Write {
         returns_item_on_failure: false,
         reports_size: false,
         call: Some(CallAttempt::first(CallId(n as u128))),
+        writer: None,
     }
 }
 

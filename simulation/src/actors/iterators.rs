@@ -193,6 +193,7 @@ fn record_in(record: &Value) -> Option<Record> {
         size_bytes: change["SizeBytes"].as_u64()?,
         is_expiry: record.get("userIdentity").is_some(),
         transaction: None,
+        writer: None,
     })
 }
 

@@ -87,6 +87,7 @@ pub fn record(view_type: StreamViewType, number: u64, before: Option<Item>, afte
         size_bytes: 1,
         is_expiry: false,
         transaction: None,
+        writer: None,
     }
 }
 

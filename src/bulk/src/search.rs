@@ -2,6 +2,7 @@
 
 use std::{io::Write, time::Duration};
 
+use serde_json::{Map, Value, json};
 use tokio::time::{Instant, sleep};
 use watertable_client::{Client, RecordSelection, Search};
 use watertable_core::model::codec;
@@ -25,6 +26,9 @@ pub struct SelectionFlags {
     /// Only records with this text in a name, string or number, in upper or lower case.
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     text: Option<String>,
+    /// Only the changes made with the access key of this name. The table must record writers: see `stream writers`.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    writer: Option<String>,
 }
 
 impl SelectionFlags {
@@ -40,14 +44,44 @@ impl SelectionFlags {
             from_ms,
             to_ms,
             key: key.map(|key| Item::from_encoded(codec::encoded(&key))),
-            filters: self.filter.clone(),
+            filters: self.patterns()?,
             text: self.text.clone().unwrap_or_default(),
         })
     }
 
+    /// The filters, each of which also asks for the writer. A node that does not know writers refuses such a pattern, where it
+    /// would ignore a new field of the request.
+    fn patterns(&self) -> Result<Vec<String>, Error> {
+        let Some(name) = &self.writer else { return Ok(self.filter.clone()) };
+        let with_writer = |pattern: &str| {
+            let invalid = |why: &str| Error::Invalid(format!("the filter {pattern} {why}"));
+            let mut members: Map<String, Value> =
+                serde_json::from_str(pattern).map_err(|_| invalid("is not a JSON object"))?;
+            if members.keys().any(|member| member.split('.').next() == Some("writer")) {
+                return Err(invalid("names a writer: leave out --writer"));
+            }
+            members.insert("writer".to_owned(), json!({"name": [name]}));
+            Ok(Value::Object(members).to_string())
+        };
+        if self.filter.is_empty() {
+            return Ok(vec![with_writer("{}")?]);
+        }
+        self.filter.iter().map(|pattern| with_writer(pattern)).collect()
+    }
+
+    /// The writer that is asked for.
+    pub fn writer(&self) -> Option<&str> {
+        self.writer.as_deref()
+    }
+
     /// The flags as they are typed into a shell.
     pub fn words(&self) -> Vec<String> {
-        let flags = [("key", self.key.as_slice()), ("filter", &self.filter), ("text", self.text.as_slice())];
+        let flags = [
+            ("key", self.key.as_slice()),
+            ("filter", &self.filter),
+            ("text", self.text.as_slice()),
+            ("writer", self.writer.as_slice()),
+        ];
         flags
             .into_iter()
             .flat_map(|(flag, values)| values.iter().map(move |value| quoted(flag, value)))

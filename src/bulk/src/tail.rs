@@ -192,6 +192,7 @@ pub(super) fn line(output: Output, form: Form, shard: &str, record: &Record) -> 
             "oldImage": image(&record.old_image),
             "sizeBytes": record.size_bytes,
             "isExpiry": record.is_expiry,
+            "writer": record.writer.as_ref().map(|writer| json!({"name": writer.name, "traceparent": writer.traceparent})),
             "transaction": record.transaction.as_ref().map(|(id, changes)| json!({"id": id, "changes": changes})),
         })
         .to_string(),
@@ -200,6 +201,8 @@ pub(super) fn line(output: Output, form: Form, shard: &str, record: &Record) -> 
             let mut change = changes(form, record);
             if record.is_expiry {
                 change += " (expired)";
+            } else if let Some(writer) = &record.writer {
+                change += &format!(" by {}", writer.name);
             }
             let line = format!("{at} {name:<6} {} {change}", form.write(&record.keys));
             escape(&line).trim_end().to_owned()
@@ -252,6 +255,7 @@ mod tests {
             size_bytes: 3,
             is_expiry: false,
             transaction: None,
+            writer: None,
         }
     }
 

@@ -24,6 +24,7 @@ fn record(number: u64, event_name: EventName, old: Option<&str>, new: Option<&st
         size_bytes: 0,
         is_expiry: false,
         transaction: None,
+        writer: None,
     }
 }
 

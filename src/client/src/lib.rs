@@ -111,7 +111,7 @@ pub use watertable_wire::rpc::Authorities;
 pub use watertable_wire::rpc::wire::v1::{
     ConsumedCapacity, EventName, GetClusterStatusResponse as ClusterStatus, GetPlanResponse as ClusterPlan,
     IndexKind, IndexStatus, RetentionChange, ReturnConsumedCapacity, ReturnValues, Select, StreamStatus,
-    StreamViewType, TableStatus,
+    StreamViewType, TableStatus, Writer,
 };
 
 use pool::Pool;

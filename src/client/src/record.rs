@@ -33,6 +33,8 @@ pub struct Record {
     pub is_expiry: bool,
     /// The transaction that the change belongs to: its id, and the number of its changes in all tables.
     pub transaction: Option<(String, u32)>,
+    /// Who made the change, if the table [records writers](crate::Client::record_writers).
+    pub writer: Option<v1::Writer>,
 }
 
 impl Record {
@@ -48,6 +50,7 @@ impl Record {
             old_image: record.old_image.as_ref().map(decode).transpose()?,
             size_bytes: record.size_bytes,
             is_expiry: record.is_expiry,
+            writer: record.writer,
             transaction: record.transaction.map(|transaction| (transaction.id, transaction.changes)),
         })
     }

@@ -56,6 +56,8 @@ pub struct Table {
     pub splits_pending: u32,
     /// How long stream records are kept, in milliseconds.
     pub retention_ms: u64,
+    /// Whether its records say who made each change.
+    pub records_writers: bool,
 }
 
 /// One partition of a table.
@@ -96,6 +98,7 @@ impl Table {
             time_to_live: time_to_live.map_err(Error::malformed)?,
             partitions: table.partitions.into_iter().map(Partition::from_wire).collect(),
             retention_ms: table.retention_ms,
+            records_writers: table.record_writers,
         })
     }
 }

@@ -33,6 +33,7 @@ impl Client {
             partitions: table.partitions,
             retention_ms: table.retention_ms,
             indexes: table.indexes.iter().map(Index::to_wire).collect(),
+            record_writers: false,
         };
         let answer: v1::CreateTableResponse = self.call(Method::CREATE_TABLE, Target::Any, &request).await?;
         described(answer.table)
@@ -109,6 +110,12 @@ impl Client {
         let response: v1::UpdateTableResponse =
             self.call(Method::UPDATE_TABLE, Target::Any, &request).await?;
         response.retention_change.ok_or_else(|| Error::malformed("no change of the retention"))
+    }
+
+    /// Has the records of later changes say who made them, or no longer.
+    pub async fn record_writers(&self, table: &TableName, is_on: bool) -> Result<Table, Error> {
+        self.update_table(table, v1::UpdateTableRequest { record_writers: Some(is_on), ..Default::default() })
+            .await
     }
 
     async fn update_table(&self, table: &TableName, change: v1::UpdateTableRequest) -> Result<Table, Error> {

@@ -44,6 +44,7 @@ mod transcode;
 mod unpack;
 pub mod value;
 pub mod view_type;
+mod writer;
 
 #[doc(hidden)]
 pub use builder::Builder;
@@ -60,3 +61,4 @@ pub use name::{AttributeName, TableName};
 pub use number::Number;
 pub use value::AttributeValue;
 pub use view_type::StreamViewType;
+pub use writer::{TraceParent, Writer};

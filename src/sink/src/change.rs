@@ -1,11 +1,14 @@
 //! Turns records and copied items into what a destination writes. Both take the same path, so a key has one spelling.
 
+use std::sync::Arc;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use watertable_core::{
     delivery::{Filter, Identity, RecordFormat, Subject},
     model::{
-        AttributeValue, Corrupt, Item, KeyAttribute, KeySchema, KeyType, Number, StreamViewType, codec,
+        AttributeValue, Corrupt, Item, KeyAttribute, KeySchema, KeyType, Number, StreamViewType, TraceParent,
+        Writer, codec,
         id::{TransactionId, TransactionInfo},
         json::write_plain_item,
         lookup::Entries,
@@ -190,6 +193,7 @@ impl Converter {
             old_image: None,
             is_expiry: false,
             transaction: None,
+            writer: None,
         })
     }
 }
@@ -220,5 +224,9 @@ fn record_in(record: &v1::Record) -> Option<Record> {
         size_bytes: record.size_bytes.try_into().ok()?,
         is_expiry: record.is_expiry,
         transaction: record.transaction.as_ref().and_then(transaction),
+        writer: record.writer.as_ref().map(|writer| {
+            let traceparent = writer.traceparent.as_deref().and_then(TraceParent::parse);
+            Arc::new(Writer { name: writer.name.clone(), traceparent })
+        }),
     })
 }

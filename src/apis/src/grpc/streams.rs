@@ -43,6 +43,10 @@ pub(super) fn record_out(record: Record) -> v1::Record {
         old_image: record.old_image.map(Item::from_encoded),
         size_bytes: record.size_bytes as u64,
         is_expiry: record.is_expiry,
+        writer: record.writer.map(|writer| v1::Writer {
+            name: writer.name.clone(),
+            traceparent: writer.traceparent.map(|trace| trace.to_string()),
+        }),
         transaction: record.transaction.map(|together| v1::TransactionOfRecord {
             id: together.transaction.to_string(),
             changes: together.changes,

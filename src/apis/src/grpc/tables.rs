@@ -127,6 +127,7 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
         retention_ms: table.retention_ms,
         table_arn: table_arn(&table.name),
         indexes: indexes_out(table),
+        record_writers: table.options.records_writers,
         timeline: table.timeline().0,
         splits_pending: u32::try_from(tables::splits_pending(caller, table)).unwrap_or(u32::MAX),
         time_to_live: table.expiry.as_ref().map(|(attribute, _)| v1::TimeToLiveSpecification {
@@ -145,7 +146,7 @@ async fn create(caller: &Guarded, request: v1::CreateTableRequest) -> Result<v1:
         stream: request.stream.as_ref().map(specification_in).transpose()?.flatten(),
         partitions: request.partitions,
         retention_ms: request.retention_ms,
-        options: Options::default(),
+        options: Options { records_writers: request.record_writers, ..Options::default() },
     };
     let table = tables::create(caller, new).await?;
     Ok(v1::CreateTableResponse { table: Some(table_out(caller, &table)) })
@@ -165,7 +166,18 @@ async fn describe(
 }
 
 async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1::UpdateTableResponse, Error> {
-    let v1::UpdateTableRequest { table_name: name, stream, time_to_live, retention } = request;
+    let v1::UpdateTableRequest { table_name: name, stream, time_to_live, retention, record_writers } =
+        request;
+    if let Some(is_on) = record_writers {
+        if stream.is_some() || time_to_live.is_some() || retention.is_some() {
+            return Err(Error::Invalid("an update of record_writers changes nothing else".to_owned()));
+        }
+        let table = tables::record_writers(caller, &name, is_on).await?;
+        return Ok(v1::UpdateTableResponse {
+            table: Some(table_out(caller, &table)),
+            retention_change: None,
+        });
+    }
     let (table, retention_change) = match (stream, time_to_live, retention) {
         (Some(stream), None, None) => {
             (tables::update_stream(caller, &name, specification_in(&stream)?).await?, None)

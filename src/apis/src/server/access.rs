@@ -170,7 +170,8 @@ async fn admit_client(
         Some(owner) => owner,
         None => authenticate(head, remote, &node.catalog(), node.machine_ms(), node.is_grpc_insecure())?,
     };
-    guard.admit(principal, remote, operation).map_err(|error| status(&error))
+    let caller = guard.admit(principal, remote, operation).map_err(|error| status(&error))?;
+    Ok(caller.traced_by(&head.headers))
 }
 
 fn authenticate(

@@ -230,7 +230,7 @@ async fn execute(endpoint: &Endpoint, parts: &Parts, received: Bytes) -> Result<
     let target = target(&parts.headers);
     let operation =
         deprecated::replacement(target).unwrap_or_else(|| target.rsplit('.').next().unwrap_or_default());
-    let caller = endpoint.guard.admit(principal, remote(parts), operation)?;
+    let caller = endpoint.guard.admit(principal, remote(parts), operation)?.traced_by(&parts.headers);
     let call = call.map(|(call, attempt)| (caller.scope_call_id(call), attempt));
     let result = dynamodb::execute(&caller, target, host(parts), call, &body)
         .unwrap_or_else(|| Box::pin(execute_own(&endpoint.json, &caller, target, &body)))
@@ -247,7 +247,7 @@ async fn stream(
     received: &[u8],
 ) -> Result<Response<Body>, Fault> {
     let principal = verify(endpoint.guard.node(), DYNAMODB, parts, received)?;
-    let caller = endpoint.guard.admit(principal, remote(parts), operation.name())?;
+    let caller = endpoint.guard.admit(principal, remote(parts), operation.name())?.traced_by(&parts.headers);
     let lines = Json::stream(&caller, operation, received).await.map_err(Fault::from);
     let lines = lines.inspect_err(|fault| caller.record_status(fault.exception().status))?;
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], lines).into_response())

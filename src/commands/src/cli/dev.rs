@@ -266,6 +266,10 @@ fn as_stored(record: &Record) -> Option<streams::Record> {
         size_bytes: record.size_bytes.try_into().ok()?,
         is_expiry: record.is_expiry,
         transaction: None, // no event has it
+        writer: record.writer.as_ref().map(|writer| {
+            let traceparent = writer.traceparent.as_deref().and_then(model::TraceParent::parse);
+            model::Writer { name: writer.name.clone(), traceparent }.into()
+        }),
     })
 }
 

@@ -47,6 +47,18 @@ pub(super) enum Command {
   watertable stream retention airports 7d
   watertable stream retention airports 1h --dry-run")]
     Retention(retention::Arguments),
+    /// Have the records of a table say who made each change, or no longer.
+    ///
+    /// A record then has the name of the access key, and the W3C `traceparent` header of the request if there was one.
+    /// Filters can match on both. Records of earlier changes stay as they are.
+    #[command(after_help = "Example:\n  watertable stream writers users on")]
+    Writers {
+        /// The name of the table.
+        table: TableName,
+        /// Whether later records name their writers.
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Describe the newest stream of a table and its shards.
     #[command(after_help = "Example:\n  watertable stream describe airports")]
     Describe {
@@ -95,6 +107,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             describe(global, &client.describe_stream(&arn(&client, &table).await?).await?)
         }
         Command::Retention(arguments) => retention::run(global, &client, arguments).await,
+        Command::Writers { table, state } => {
+            show(global.output, &client.record_writers(&table, state == "on").await?)
+        }
         Command::List { table } => list(global, &client, table).await,
         Command::Discard { table, yes } => discard(global, &client, &table, yes).await,
         Command::Tail(arguments) => {

@@ -209,6 +209,9 @@ pub(super) fn show(output: Output, table: &Table) -> Result<(), Error> {
         pairs.push(("stream arn", arn.clone()));
         pairs.push(("retention", time::format_ms(table.retention_ms)));
     }
+    if table.records_writers {
+        pairs.push(("writers", "recorded".to_owned()));
+    }
     print_pairs(&pairs)?;
     print_line("")?;
     if !table.indexes.is_empty() {
@@ -257,6 +260,7 @@ fn to_json(table: &Table) -> Value {
         "latestStreamArn": table.latest_stream_arn,
         "latestStreamLabel": table.latest_stream_label,
         "retentionMs": table.retention_ms,
+        "recordWriters": table.records_writers,
         "partitions": table.partitions.iter().map(partition).collect::<Vec<_>>(),
     })
 }

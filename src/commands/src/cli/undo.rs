@@ -109,6 +109,13 @@ impl Arguments {
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let selection = arguments.selection.within(arguments.from.max(1), arguments.to, arguments.form.form())?;
     let client = global.client()?;
+    if arguments.selection.writer().is_some()
+        && !client.describe_table(&arguments.table).await?.records_writers
+    {
+        eprintln!(
+            "warning: the table does not record writers, so --writer selects only changes from a time when it did"
+        );
+    }
     let request = UndoRequest {
         stream_arn: present_stream(&client, &arguments.table).await?,
         selection: Some(selection),

@@ -48,6 +48,9 @@ pub struct Options {
     /// Its resource policy (under `None`), and those of its streams (under their times).
     #[serde(default)]
     pub policies: BTreeMap<Option<u64>, ResourcePolicy>,
+    /// Whether its records say who made each change. Since format 17.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub records_writers: bool,
 }
 
 /// The encryption that a table asks for. A node with a master key encrypts all tables, whatever they ask for; `health` reports
@@ -117,6 +120,9 @@ pub struct OptionsChange {
     /// See [`Options::encryption`].
     #[serde(default)]
     pub encryption: Option<Encryption>,
+    /// See [`Options::records_writers`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_writers: Option<bool>,
 }
 
 impl Billing {
@@ -179,6 +185,7 @@ impl Options {
         }
         changed.encryption = change.encryption.or(changed.encryption);
         changed.warm_throughput = change.warm_throughput.or(changed.warm_throughput);
+        changed.records_writers = change.records_writers.unwrap_or(changed.records_writers);
         Ok(changed)
     }
 

@@ -1,6 +1,9 @@
 //! The catalog's state and how commands change it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +15,7 @@ use super::{
     map::Map,
 };
 use crate::model::{
-    AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName, format,
+    AttributeName, HashRange, IndexLocation, KeySchema, StreamViewType, TableName, Writer, format,
     id::{GroupId, NodeId, TableId, TriggerId},
 };
 
@@ -146,6 +149,11 @@ pub struct Table {
 }
 
 impl Table {
+    /// The writer for a change of this table: the one that `writer` returns, if the table keeps writers.
+    pub fn writer(&self, writer: impl FnOnce() -> Writer) -> Option<Arc<Writer>> {
+        self.options.records_writers.then(|| Arc::new(writer()))
+    }
+
     /// What logs and metrics call it: its name, or its number (`#7`) where names are secret.
     pub fn label(&self, hides_name: bool) -> String {
         if hides_name { format!("#{}", self.id.0) } else { self.name.to_string() }

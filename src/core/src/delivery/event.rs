@@ -44,6 +44,7 @@ impl RecordFormat {
         object.plain_item("newImage", record.new_image.as_deref())?;
         object.plain_item("oldImage", record.old_image.as_deref())?;
         object.boolean("isExpiry", record.is_expiry);
+        record.write_writer(&mut object)?;
         if let Some(info) = record.transaction {
             object.object("transaction", |object| {
                 object.text("id", &info.transaction.to_string());

@@ -57,6 +57,7 @@ fn object<'a>(subject: &Subject<'a>, wanted: &Object, place: &Place<'a>) -> Resu
         | Place::Set(..)
         | Place::Event
         | Place::Change
+        | Place::Writer
         | Place::Identity(_)
         | Place::Value(_)
         | Place::Dotted { .. }
@@ -143,6 +144,7 @@ fn leaf(tests: &[Test], place: &Place<'_>) -> Result<Found, Corrupt> {
         | Place::List(_)
         | Place::Event
         | Place::Change
+        | Place::Writer
         | Place::Identity(_)
         | Place::Item(_)
         | Place::Dotted { .. }

@@ -81,6 +81,23 @@ fn fields_are_all_and_alternatives_any() {
 }
 
 #[test]
+fn a_function_that_skips_its_own_writes_gets_those_of_unknown_writers() {
+    use crate::model::{TraceParent, Writer};
+    let others = r#"{"writer":{"name":[{"anything-but":["enricher"]}]}}"#;
+    let traced = r#"{"writer":{"traceparent":[{"prefix":"00-0707"}]}}"#;
+    let by = |name: &str, traceparent| Record {
+        writer: Some(Writer { name: name.to_owned(), traceparent }.into()),
+        ..insert()
+    };
+    check(&subject(&by("enricher", None)), &[(others, false), (traced, false)]);
+    check(&subject(&by("shop", Some(TraceParent([7; 25])))), &[(others, true), (traced, true)]);
+    check(
+        &subject(&insert()),
+        &[(others, true), (traced, false), (r#"{"writer":{"name":["shop"]}}"#, false)],
+    );
+}
+
+#[test]
 fn dots_in_a_name_mean_the_nested_form() {
     let pair = |x: &str, y: &str| json!({"M": {"x": {"S": x}, "y": {"S": y}}});
     let new =

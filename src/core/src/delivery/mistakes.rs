@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-const MEMBERS: [&str; 9] = [
+const MEMBERS: [&str; 10] = [
     "awsRegion",
     "changed",
     "dynamodb",
@@ -12,6 +12,7 @@ const MEMBERS: [&str; 9] = [
     "eventSourceARN",
     "eventVersion",
     "userIdentity",
+    "writer",
 ];
 const OF_CHANGE: [&str; 4] = ["ApproximateCreationDateTime", "SequenceNumber", "SizeBytes", "StreamViewType"];
 const IMAGES: [&str; 3] = ["Keys", "NewImage", "OldImage"];
@@ -37,7 +38,7 @@ fn why_always(path: &[&str], part: &Value) -> Option<String> {
     }
     part.as_array()?.iter().find(|value| value["exists"] == false)?;
     match path {
-        ["dynamodb" | "userIdentity"] | ["dynamodb", "Keys" | "NewImage" | "OldImage"] => {
+        ["dynamodb" | "userIdentity" | "writer"] | ["dynamodb", "Keys" | "NewImage" | "OldImage"] => {
             Some(format!("only a value within {} can exist", path.join(".")))
         }
         _ => why_no_value(path, &[Value::Null]),
@@ -68,6 +69,9 @@ fn why_no_value(path: &[&str], values: &[Value]) -> Option<String> {
         _ if values.iter().any(|value| value["exists"] == false) => None,
         [member, ..] if !MEMBERS.contains(member) => {
             Some(format!("a record has no {member}; an attribute is written as dynamodb.NewImage.{member}.S"))
+        }
+        ["writer", rest @ ..] if !matches!(rest, ["name" | "traceparent"]) => {
+            Some("writer has the members name and traceparent".to_owned())
         }
         ["eventName"] if !values.iter().any(is_event) => {
             Some("eventName is INSERT, MODIFY or REMOVE".to_owned())

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::model::lookup::{Elements, Entries, Stored, number_text};
-use crate::model::{Corrupt, Number, StreamViewType};
+use crate::model::{Corrupt, Number, StreamViewType, TraceParent};
 use crate::stream::{EVENT_SOURCE, EVENT_VERSION, REGION, Record, SequenceNumber};
 
 /// A record, with what else its event contains.
@@ -53,6 +53,8 @@ pub(super) enum Place<'a> {
     /// The event's member `dynamodb`.
     Change,
     Identity(Identity<'a>),
+    /// The event's member `writer`.
+    Writer,
     /// Values by name: an item or a map.
     Item(Entries<'a>),
     /// A stored attribute value. In the event: an object with one member, named by its type.
@@ -121,6 +123,8 @@ pub(super) enum Scalar<'a> {
     Id(u128),
     /// The text of a sequence number.
     Position(SequenceNumber),
+    /// The text of a `traceparent` header.
+    Trace(TraceParent),
     Number(u64),
     Bool(bool),
 }
@@ -139,6 +143,7 @@ impl<'a> Subject<'a> {
                 "awsRegion" => text(REGION),
                 "eventSourceARN" => text(self.stream_arn),
                 "userIdentity" => self.identity.map_or(Place::Nothing, Place::Identity),
+                "writer" => Place::Writer,
                 "dynamodb" => Place::Change,
                 _ => Place::Nothing,
             },
@@ -155,6 +160,15 @@ impl<'a> Subject<'a> {
             Place::Identity(identity) => match name {
                 "type" => text(identity.kind),
                 "principalId" => text(identity.principal),
+                _ => Place::Nothing,
+            },
+            Place::Writer => match (name, self.record.writer.as_deref()) {
+                // `anything-but` never matches an absent value. Without a name, a function that skips its own writes would
+                // also miss every record whose writer is unknown.
+                ("name", writer) => text(writer.map_or("", |writer| writer.name.as_str())),
+                ("traceparent", Some(writer)) => {
+                    writer.traceparent.map_or(Place::Nothing, |trace| Place::One(Scalar::Trace(trace)))
+                }
                 _ => Place::Nothing,
             },
             Place::Value(bytes) => match typed(bytes)? {
@@ -225,6 +239,7 @@ impl Scalar<'_> {
             Self::Binary(bytes) => Some(read(&STANDARD.encode(bytes))),
             Self::Id(id) => Some(with_written(format_args!("{id:032x}"), read)),
             Self::Position(position) => Some(with_written(format_args!("{position}"), read)),
+            Self::Trace(trace) => Some(with_written(format_args!("{trace}"), read)),
             Self::Number(_) | Self::Bool(_) => None,
         }
     }
@@ -234,7 +249,7 @@ impl Scalar<'_> {
         match self {
             Self::Number(number) => Some(*number),
             Self::Text(_) | Self::Decimal(_) | Self::Binary(_) | Self::Id(_) => None,
-            Self::Position(_) | Self::Bool(_) => None,
+            Self::Position(_) | Self::Trace(_) | Self::Bool(_) => None,
         }
     }
 
@@ -247,7 +262,12 @@ impl Scalar<'_> {
                 Err(_) => Err(Corrupt { what: "a malformed number", offset: 0 }),
             },
             Self::Number(number) => Ok(Some(Number::from(*number))),
-            Self::Text(_) | Self::Binary(_) | Self::Id(_) | Self::Position(_) | Self::Bool(_) => Ok(None),
+            Self::Text(_)
+            | Self::Binary(_)
+            | Self::Id(_)
+            | Self::Position(_)
+            | Self::Trace(_)
+            | Self::Bool(_) => Ok(None),
         }
     }
 
@@ -256,15 +276,15 @@ impl Scalar<'_> {
         match self {
             Self::Bool(value) => Some(*value),
             Self::Text(_) | Self::Decimal(_) | Self::Binary(_) | Self::Id(_) => None,
-            Self::Position(_) | Self::Number(_) => None,
+            Self::Position(_) | Self::Trace(_) | Self::Number(_) => None,
         }
     }
 }
 
 /// Applies `read` to a short text, which is written without an allocation.
 fn with_written<T>(text: fmt::Arguments<'_>, read: impl FnOnce(&str) -> T) -> T {
-    let mut written = Cursor::new([0; 40]);
-    written.write_fmt(text).expect("event ids have 32 digits, and sequence numbers at most 40");
+    let mut written = Cursor::new([0; 55]);
+    written.write_fmt(text).expect("a traceparent is the longest, with 55 characters");
     read(std::str::from_utf8(&written.get_ref()[..written.position() as usize]).expect("digits are ASCII"))
 }
 

@@ -65,6 +65,7 @@ pub(in super::super) fn record(keys: &Value, old: &Value, new: &Value) -> Record
         is_expiry: false,
         committed_ms: 0,
         transaction: None,
+        writer: None,
     }
 }
 
@@ -147,7 +148,12 @@ fn shown<'a>(subject: &Subject<'a>, place: &Place<'a>, like: &Value) -> Value {
                 .collect()
         }
         Place::Dotted { .. } | Place::Several(_) => panic!("no name here has a dot"),
-        Place::Event | Place::Change | Place::Identity(_) | Place::Item(_) | Place::Value(_) => {
+        Place::Event
+        | Place::Change
+        | Place::Writer
+        | Place::Identity(_)
+        | Place::Item(_)
+        | Place::Value(_) => {
             let names = like.as_object().expect("an object where there is one").keys();
             names
                 .map(|name| {

@@ -20,6 +20,8 @@ use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
 pub const NEWEST: u8 = SEQUENTIAL_ACKNOWLEDGEMENTS;
+/// The first format in which a change can name its writer.
+pub const WRITERS: u8 = 17;
 /// The first format in which event ids are salted, and the catalog knows where recoveries have forked the logs.
 pub const TIMELINES: u8 = 17;
 /// The first format in which a transaction's acknowledgement can name the position before its batch.

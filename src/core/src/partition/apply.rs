@@ -468,7 +468,7 @@ mod tests {
             let [old, stored] = [old_bytes, 100].map(|bytes| Some(vec![0; bytes].into()));
             let (key, growth, version_before, call, is_expiry) = Default::default();
             let mut encoder = Encoder::new(1, 0);
-            encoder.push(&Change { key, growth, version_before, call, old, stored, is_expiry });
+            encoder.push(&Change { key, growth, version_before, call, old, stored, is_expiry, writer: None });
             let (bytes, mut writes) = (encoder.finish(), Vec::new());
             let (entry, (mut calls, mut readers)) = (Entry::decode(bytes.clone())?, Default::default());
             State::default().apply(

@@ -16,17 +16,21 @@
 //!
 //! | bytes | field | |
 //! |---|---|---|
-//! | 1 | flags | 1: existed before, 2: old image follows, 4: exists after, 8: the call is known, 16: it expired, 128: salted |
+//! | 1 | flags | 1: existed before, 2: old image follows, 4: exists after, 8: the call is known, 16: it expired, 32: the writer is known, 128: salted |
 //! | 8 | salt | if flag 128, which only the first change of an entry has: see [`Changes::salt`] |
 //! | 2 | key length | |
 //! | n | key | the stored key |
 //! | 4 | growth | signed: bytes the item is larger than before, as DynamoDB counts them |
 //! | 8 | version before | if it existed |
 //! | 16 | call | if flag 8: the id of the call that asked for it |
+//! | 1 + n | writer | if flag 32: its name |
+//! | 1 + n | trace | if flag 32: the [`TraceParent`], or nothing |
 //! | 4 + n | old image | if flag 2: encoded item |
 //! | 4 + n | stored item | if flag 4: version (8 bytes), then encoded item; put into the item store as it is |
 
 mod compression;
+
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -34,7 +38,7 @@ use serde::{Deserialize, Serialize};
 pub use self::compression::{compress, decompress, is_compressed, uncompressed_len};
 use super::{Checkpoint, Indexes, ReaderId, Recount};
 use crate::model::{
-    Corrupt, StreamViewType, format, format1,
+    Corrupt, StreamViewType, TraceParent, Writer, format, format1,
     id::{CallId, GroupId, HistoryId, TransactionId, TransactionInfo},
 };
 
@@ -52,6 +56,7 @@ const OLD: u8 = 2;
 const EXISTS: u8 = 4;
 const CALLED: u8 = 8;
 const EXPIRED: u8 = 16;
+const WRITER: u8 = 32;
 const SALTED: u8 = 128;
 
 /// The effect of one write on one item.
@@ -71,6 +76,8 @@ pub struct Change {
     pub stored: Option<Bytes>,
     /// Whether the item was deleted because it had expired.
     pub is_expiry: bool,
+    /// Who made it, if the table asks for that. Since format 17.
+    pub writer: Option<Arc<Writer>>,
 }
 
 impl Change {
@@ -83,8 +90,15 @@ impl Change {
     pub fn encoded_len(&self) -> usize {
         let image = |image: &Option<Bytes>| image.as_ref().map_or(0, |bytes| 4 + bytes.len());
         let fixed = 7 + self.version_before.map_or(0, |_| 8) + self.call.map_or(0, |_| 16);
-        fixed + self.key.len() + image(&self.old) + image(&self.stored)
+        let writer =
+            self.writer.as_deref().map(writer_fields).map_or(0, |[name, trace]| 2 + name.len() + trace.len());
+        fixed + writer + self.key.len() + image(&self.old) + image(&self.stored)
     }
+}
+
+/// The name and the trace of a writer, as they are stored.
+fn writer_fields(writer: &Writer) -> [&[u8]; 2] {
+    [writer.name.as_bytes(), writer.traceparent.as_ref().map_or(&[], |trace| &trace.0)]
 }
 
 /// A position between the changes in a log.
@@ -349,6 +363,7 @@ impl Encoder {
             | change.old.as_ref().map_or(0, |_| OLD)
             | change.stored.as_ref().map_or(0, |_| EXISTS)
             | change.call.map_or(0, |_| CALLED)
+            | change.writer.as_ref().map_or(0, |_| WRITER)
             | salt.map_or(0, |_| SALTED)
             | if change.is_expiry { EXPIRED } else { 0 };
         self.bytes.reserve(change.encoded_len());
@@ -365,6 +380,11 @@ impl Encoder {
         }
         if let Some(CallId(call)) = change.call {
             self.bytes.put_u128_le(call);
+        }
+        for field in change.writer.as_deref().into_iter().flat_map(writer_fields) {
+            self.bytes
+                .put_u8(u8::try_from(field.len()).expect("names are limited by Writer::NAME_BYTES_MAX"));
+            self.bytes.put_slice(field);
         }
         for image in [&change.old, &change.stored].into_iter().flatten() {
             let len = u32::try_from(image.len()).expect("item sizes are limited by model::limits");
@@ -534,7 +554,7 @@ impl Changes {
 
     fn change(&mut self) -> Option<Change> {
         let flags = self.rest.try_get_u8().ok()?;
-        if flags & !(EXISTED | OLD | EXISTS | CALLED | EXPIRED | SALTED) != 0 {
+        if flags & !(EXISTED | OLD | EXISTS | CALLED | EXPIRED | WRITER | SALTED) != 0 {
             return None;
         }
         let is_first = std::mem::take(&mut self.is_at_first);
@@ -546,14 +566,26 @@ impl Changes {
         let growth = self.rest.try_get_i32_le().ok()?;
         let version_before = if flags & EXISTED != 0 { Some(self.rest.try_get_u64_le().ok()?) } else { None };
         let call = if flags & CALLED != 0 { Some(CallId(self.rest.try_get_u128_le().ok()?)) } else { None };
+        let writer = if flags & WRITER != 0 { Some(Arc::new(take_writer(&mut self.rest)?)) } else { None };
         let old = if flags & OLD != 0 { Some(take_sized(&mut self.rest)?) } else { None };
         let stored = if flags & EXISTS != 0 { Some(take_sized(&mut self.rest)?) } else { None };
         if stored.as_ref().is_some_and(|stored| stored.len() < 8) {
             return None;
         }
         let is_expiry = flags & EXPIRED != 0;
-        Some(Change { key, growth, version_before, call, old, stored, is_expiry })
+        Some(Change { key, growth, version_before, call, old, stored, is_expiry, writer })
     }
+}
+
+fn take_writer(rest: &mut Bytes) -> Option<Writer> {
+    let mut take_field = || {
+        let len = rest.try_get_u8().ok()?;
+        take(rest, usize::from(len))
+    };
+    let name = String::from_utf8(take_field()?.into()).ok()?;
+    let trace = take_field()?;
+    let traceparent = if trace.is_empty() { None } else { Some(TraceParent(trace[..].try_into().ok()?)) };
+    Some(Writer { name, traceparent })
 }
 
 /// Takes bytes that come after their length.
@@ -578,8 +610,10 @@ mod tests {
 
     prop_compose! {
         fn change()(key in proptest::collection::vec(any::<u8>(), 0..30), growth: i32, version_before: Option<u64>,
-                    call: Option<u128>, old in image(), stored in image(), is_expiry: bool) -> Change {
-            Change { key: key.into(), growth, version_before, call: call.map(CallId), old, stored, is_expiry }
+                    call: Option<u128>, old in image(), stored in image(), is_expiry: bool,
+                    name in proptest::option::of(".{0,20}"), trace: Option<[u8; TraceParent::BYTES]>) -> Change {
+            let writer = name.map(|name| Arc::new(Writer { name, traceparent: trace.map(TraceParent) }));
+            Change { key: key.into(), growth, version_before, call: call.map(CallId), old, stored, is_expiry, writer }
         }
     }
 

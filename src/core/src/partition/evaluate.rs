@@ -132,6 +132,7 @@ fn decide(
         old: old.filter(|_| wants_old || (write.call.is_some() && write.returns.shows_old())).cloned(),
         stored: new.map(|item| stored(version_before.unwrap_or(0) + 1, &item)),
         is_expiry: matches!(write.action, WriteAction::Expire),
+        writer: write.writer.clone(),
     };
     Ok(Evaluation::Changed { change, output })
 }

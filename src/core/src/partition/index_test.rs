@@ -80,6 +80,7 @@ fn write(store: &mut Store, wish: &Wish) {
         returns_item_on_failure: false,
         reports_size: false,
         call: None,
+        writer: None,
     };
     let indexes = store.state.indexing.indexes.clone();
     if let Evaluation::Changed { change, .. } = evaluate(store, &write, false, &indexes).expect("evaluates") {

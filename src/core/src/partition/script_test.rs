@@ -153,6 +153,7 @@ impl Script {
             returns_item_on_failure: context.tags.contains("shows"),
             reports_size: true,
             call: None,
+            writer: None,
         };
         let evaluated =
             evaluate(&self.store, &write, self.wants_old, &Indexes::default()).expect("evaluates");

@@ -35,6 +35,8 @@
 //! A transaction may also acknowledge records: it moves a reader of the partition's shards as it changes an item
 //! ([`Readers`](super::Readers)).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +51,7 @@ use super::{
 use crate::{
     expression::sharing::{Leaf, Leaves},
     model::{
-        Corrupt,
+        Corrupt, Writer,
         id::TransactionId,
         limits::{ENTRY_BYTES_MAX, TRANSACTION_ENTRY_BYTES_MAX},
     },
@@ -266,6 +268,9 @@ pub struct Lock {
     /// When, ms since 1970.
     pub since_ms: u64,
     intent: Intent,
+    /// The writer of the change that is intended. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    writer: Option<Arc<Writer>>,
 }
 
 impl Lock {
@@ -513,7 +518,8 @@ fn prepare<V: View + ?Sized>(
         };
         // A repeated step finds its own locks.
         if !context.has_locks || lock_of(view, key)?.is_none() {
-            let lock = Lock { attempt: attempt.clone(), since_ms: context.now_ms, intent };
+            let writer = change.as_ref().and_then(|change| change.writer.clone());
+            let lock = Lock { attempt: attempt.clone(), since_ms: context.now_ms, intent, writer };
             side_effects.writes.push((lock_key(key).ok_or(corrupt())?, Some(encode_value(&lock))));
             side_effects.locks += 1;
         }
@@ -607,7 +613,7 @@ fn finish<V: View + ?Sized>(
             }
             Intent::Put(_) | Intent::Delete | Intent::Nothing => continue,
         };
-        let write = Write::new(key.clone(), action);
+        let write = Write { writer: lock.writer, ..Write::new(key.clone(), action) };
         // The images are made now: streams and indexes may have changed since the lock.
         if let Evaluation::Changed { change, .. } =
             evaluate(view, &write, context.wants_old, context.indexes)?

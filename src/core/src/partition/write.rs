@@ -1,5 +1,7 @@
 //! A client's write of one item.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +11,7 @@ use crate::{
         ast::{Condition, Update},
         sharing::{Leaf, Leaves},
     },
-    model::id::CallId,
+    model::{Writer, id::CallId},
 };
 
 /// One write of one item. Items travel in their canonical encoding (`model::codec`).
@@ -31,6 +33,9 @@ pub struct Write {
     pub reports_size: bool,
     /// The call it belongs to; absent if the call will not be repeated.
     pub call: Option<CallAttempt>,
+    /// Who asks for it, if the table keeps that. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Arc<Writer>>,
 }
 
 impl Write {
@@ -44,6 +49,7 @@ impl Write {
             returns_item_on_failure: false,
             reports_size: false,
             call: None,
+            writer: None,
         }
     }
 

@@ -152,6 +152,7 @@ impl Wanted {
             returns_item_on_failure: self.returns_item_on_failure,
             reports_size: true,
             call: Some(CallAttempt::first(CallId(7))),
+            writer: None,
         }
     }
 
@@ -275,6 +276,7 @@ fn put(key: &'static str, item: Bytes) -> Write {
         returns_item_on_failure: false,
         reports_size: true,
         call: None,
+        writer: None,
     }
 }
 

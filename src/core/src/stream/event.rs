@@ -26,6 +26,18 @@ pub fn write_identity(
 }
 
 impl Record {
+    /// Writes the member `writer`, if the record names one. AWS has no such member.
+    pub fn write_writer(&self, object: &mut Object<'_>) -> Result<(), Corrupt> {
+        let Some(writer) = &self.writer else { return Ok(()) };
+        object.object("writer", |object| {
+            object.text("name", &writer.name);
+            if let Some(traceparent) = writer.traceparent {
+                object.text("traceparent", &traceparent.to_string());
+            }
+            Ok(())
+        })
+    }
+
     /// Writes the members of the record. Sources: Amazon DynamoDB Streams API Reference, "Record", "StreamRecord".
     /// Errors: `Corrupt` if an image does not decode.
     pub fn write_event(&self, view_type: StreamViewType, object: &mut Object<'_>) -> Result<(), Corrupt> {
@@ -34,6 +46,7 @@ impl Record {
         object.text("eventVersion", EVENT_VERSION);
         object.text("eventSource", EVENT_SOURCE);
         object.text("awsRegion", REGION);
+        self.write_writer(object)?;
         object.object("dynamodb", |object| {
             object.unsigned("ApproximateCreationDateTime", self.created_ms / 1000);
             object.item("Keys", &self.keys)?;

@@ -1,11 +1,13 @@
 //! A change as the stream shows it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Cursor, Numbering, SequenceNumber};
 use crate::model::{
-    Corrupt, KeySchema, StreamViewType, codec,
+    Corrupt, KeySchema, StreamViewType, Writer, codec,
     id::{GroupId, TransactionInfo},
 };
 
@@ -56,6 +58,8 @@ pub struct Record {
     pub is_expiry: bool,
     /// The transaction that the change belongs to.
     pub transaction: Option<TransactionInfo>,
+    /// Who made the change, if the table asked for that at the time.
+    pub writer: Option<Arc<Writer>>,
 }
 
 impl Record {
@@ -130,6 +134,7 @@ impl RecordBuilder {
             size_bytes,
             is_expiry: false,
             transaction: None,
+            writer: None,
         })
     }
 }

@@ -11,7 +11,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 use watertable_core::{
-    model::id::{GroupId, TableId},
+    model::{
+        Writer,
+        id::{GroupId, TableId},
+    },
     partition::{Control, Expiry, Span, Write, expired_item, get, stale_expiry_keys},
 };
 
@@ -96,7 +99,12 @@ async fn delete(node: &Node, replica: &Replica, expiry: &Expiry) -> Result<(), E
             .await?;
     }
     let writes = due.iter().filter_map(|key| deletion(node, replica.table, expiry, key).transpose());
-    let queued = writes.map(|write| replica.write(write?, Instant::now())).collect::<Result<Vec<_>, _>>()?;
+    let catalog = node.catalog();
+    let writer =
+        catalog.tables.get(&replica.table).and_then(|table| table.writer(|| Writer::named(Writer::EXPIRY)));
+    let queued =
+        writes.map(|write| replica.write(Write { writer: writer.clone(), ..write? }, Instant::now()));
+    let queued = queued.collect::<Result<Vec<_>, _>>()?;
     for response in queued {
         match response.await {
             Ok(Ok(_) | Err(Error::ConditionFailed { .. })) => {}

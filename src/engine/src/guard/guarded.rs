@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use hyper::HeaderMap;
 use watertable_core::{
     access::{Detail, ItemAccess, Policy, Request, User, decide},
     catalog::archive::Importer,
     catalog::{AuditEvent, AuditOutcome, Catalog, FOLLOWER_TAG, Table},
     model::{
-        TableName,
+        TableName, TraceParent, Writer,
         id::{CallId, TableId, TriggerId},
     },
     stream::{StreamArn, table_arn},
@@ -68,6 +69,7 @@ impl Guard {
             rule,
             table: OnceLock::new(),
             leading: OnceLock::new(),
+            trace: OnceLock::new(),
             draft,
         }));
         guarded.reauthorize().map(|()| guarded)
@@ -88,6 +90,8 @@ struct Admission {
     table: OnceLock<TableId>,
     /// The table of a transaction's first action, as it was named.
     leading: OnceLock<String>,
+    /// The trace that the request belongs to.
+    trace: OnceLock<TraceParent>,
     /// Only audited operations have one.
     draft: Option<Mutex<AuditDraft>>,
 }
@@ -162,7 +166,28 @@ impl Guarded {
 
     /// Begins another operation of the same caller. Errors: `Denied`.
     pub fn for_operation(&self, operation: &str) -> Result<Self, Error> {
-        self.0.guard.admit(self.0.principal.clone(), self.0.remote, operation)
+        let admitted = self.0.guard.admit(self.0.principal.clone(), self.0.remote, operation)?;
+        Ok(admitted.in_trace(self.0.trace.get().copied()))
+    }
+
+    /// Takes the trace from the request's `traceparent` header.
+    pub fn traced_by(self, headers: &HeaderMap) -> Self {
+        let header = headers.get("traceparent").and_then(|value| value.to_str().ok());
+        self.in_trace(header.and_then(TraceParent::parse))
+    }
+
+    fn in_trace(self, trace: Option<TraceParent>) -> Self {
+        if let Some(trace) = trace {
+            self.0.trace.get_or_init(|| trace);
+        }
+        self
+    }
+
+    /// The caller as the records of its changes name it.
+    pub(crate) fn as_writer(&self, catalog: &Catalog) -> Writer {
+        let name = self.0.principal.name(catalog);
+        let name = &name[..name.floor_char_boundary(Writer::NAME_BYTES_MAX)];
+        Writer { name: name.to_owned(), traceparent: self.0.trace.get().copied() }
     }
 
     /// The id of a call, made distinct from those of other keys: a repeated call gets the response of the first.

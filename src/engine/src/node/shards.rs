@@ -435,6 +435,7 @@ pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Resul
         event_id: projection.event_id(cursor, change.salt),
         is_expiry: change.is_expiry,
         transaction: change.transaction,
+        writer: change.writer,
         committed_ms: change.committed_ms.unwrap_or(change.now_ms),
         ..record
     })

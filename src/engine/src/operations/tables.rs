@@ -67,6 +67,9 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     caller.node().catalog().check_room(partitions as usize * tables)?;
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
     let is_long = retention::is_long(caller, retention_ms)?;
+    if table.options.records_writers {
+        caller.node().require_format(format::WRITERS, "records that name their writers")?;
+    }
     let mut options = table.options;
     if options.billing == Billing::OnDemand {
         options.on_demand_ms = Some(caller.now_ms());
@@ -281,6 +284,13 @@ pub async fn update_options(caller: &Guarded, name: &str, change: OptionsChange)
         .command(Command::UpdateOptions { name: name.clone(), change, now_ms: caller.now_ms() })
         .await?;
     look_up(caller, &name).await
+}
+
+/// Has the records of a table say who made each change, or no longer.
+pub async fn record_writers(caller: &Guarded, name: &str, is_on: bool) -> Result<Table, Error> {
+    caller.node().require_format(format::WRITERS, "records that name their writers")?;
+    update_options(caller, name, OptionsChange { records_writers: Some(is_on), ..OptionsChange::default() })
+        .await
 }
 
 /// Adds tags to a table, or removes some.

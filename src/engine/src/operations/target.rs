@@ -12,8 +12,8 @@ use watertable_core::{
         ast::{Condition, Path, Update},
     },
     model::{
-        self, AttributeValue, EncodedItem, Item, KeySchema, TableName, codec, id::TableId, index::Unfit,
-        lookup::Entries, outline_of_item,
+        self, AttributeValue, EncodedItem, Item, KeySchema, TableName, Writer, codec, id::TableId,
+        index::Unfit, lookup::Entries, outline_of_item,
     },
     partition::{
         IndexLocation, ReturnImage, Write, WriteAction, are_too_large, check_put, item_key, stored_key,
@@ -30,6 +30,8 @@ use crate::{
 pub(super) struct Target {
     catalog: Arc<Catalog>,
     id: TableId,
+    /// Whom the records of the operation's changes name, if the table asks for that.
+    writer: Option<Arc<Writer>>,
 }
 
 impl Target {
@@ -53,7 +55,18 @@ impl Target {
     /// Finds a table for an operation that is authorized already.
     pub(crate) async fn look_up(caller: &Guarded, name: &TableName) -> Result<Self, Error> {
         let (catalog, id) = caller.node().table(name).await?;
-        Ok(Self { catalog, id })
+        let writer = catalog.tables[&id].writer(|| caller.as_writer(&catalog));
+        Ok(Self { catalog, id, writer })
+    }
+
+    /// Has the records name a part of Watertable instead of the caller. They keep the caller's trace.
+    pub(crate) fn written_by(self, name: &str) -> Self {
+        let renamed = |writer: Arc<Writer>| Arc::new(Writer { name: name.to_owned(), ..*writer });
+        Self { writer: self.writer.map(renamed), ..self }
+    }
+
+    fn unconditional(&self, key: Bytes, action: WriteAction) -> Write {
+        Write { writer: self.writer.clone(), ..Write::new(key, action) }
     }
 
     pub(crate) fn id(&self) -> TableId {
@@ -91,7 +104,7 @@ impl Target {
             }
         }
         item.validate()?;
-        Ok(unconditional(key, WriteAction::Put { item: item.bytes().clone() }))
+        Ok(self.unconditional(key, WriteAction::Put { item: item.bytes().clone() }))
     }
 
     /// An unconditional update that returns nothing. `stored`: the stored form of `key`; `legacy`: whether the update came
@@ -104,7 +117,7 @@ impl Target {
         legacy: bool,
     ) -> Result<Write, Error> {
         self.check_paths(update.paths())?;
-        Ok(unconditional(stored, WriteAction::Update { key: codec::encoded(key), update, legacy }))
+        Ok(self.unconditional(stored, WriteAction::Update { key: codec::encoded(key), update, legacy }))
     }
 
     /// Checks that no path leads into a key attribute of the table or of one of its indexes. Errors: `Invalid`.
@@ -142,12 +155,12 @@ impl Target {
 
     /// A write that changes nothing, for a condition.
     pub(crate) fn check(&self, key: &Item) -> Result<Write, model::Error> {
-        Ok(unconditional(self.stored_key(key)?, WriteAction::Check))
+        Ok(self.unconditional(self.stored_key(key)?, WriteAction::Check))
     }
 
     /// An unconditional deletion that returns nothing.
     pub(crate) fn delete(&self, key: &Item) -> Result<Write, model::Error> {
-        Ok(unconditional(self.stored_key(key)?, WriteAction::Delete))
+        Ok(self.unconditional(self.stored_key(key)?, WriteAction::Delete))
     }
 
     /// Authorizes a read of the item with this key.
@@ -205,18 +218,6 @@ impl Target {
             Subject::Nothing => {}
         }
         usage
-    }
-}
-
-fn unconditional(key: Bytes, action: WriteAction) -> Write {
-    Write {
-        key,
-        action,
-        condition: None,
-        returns: ReturnImage::Nothing,
-        returns_item_on_failure: false,
-        reports_size: false,
-        call: None,
     }
 }
 

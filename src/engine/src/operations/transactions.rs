@@ -147,7 +147,12 @@ pub async fn write(
     let token = token.or(options.call.map(|(call, _)| TransactionId(call.0)));
     let digest_options = format!("{:?}{}", options.return_capacity, options.shows_collections);
     check_repeats(caller, &mut writes)?;
+    // A repeated request is the same one, although it has another trace.
+    let writers: Vec<_> = writes.iter_mut().map(|write| write.writer.take()).collect();
     let digest = digest(&mut writes, &digest_options);
+    for (write, writer) in writes.iter_mut().zip(writers) {
+        write.writer = writer;
+    }
     let keys: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
     let committed = commit(caller.node(), Transaction { writes, token, digest, attempt: options.call }).await;
     let committed = committed.map_err(|error| with_reasons(error, invalid_actions))?;

@@ -17,7 +17,7 @@ use tokio::{
 };
 use watertable_core::{
     catalog::AuditOutcome,
-    model::index::Expiry,
+    model::{self, index::Expiry},
     search::{Order, Selector, Stretch},
     stream::{CLOCK_OFFSET_MS_MAX, Record, StreamArn, label_of},
     undo::{self, Ledger, Outcome, Reversal, Rules},
@@ -120,7 +120,7 @@ pub async fn begin(
         return Err(invalid(format!("the range reaches into the future: it is {}Z", label_of(now_ms))));
     }
     let permit = node.admit_undo(request.writes)?;
-    let target = Target::look_up(caller, &arn.table).await?;
+    let target = Target::look_up(caller, &arn.table).await?.written_by(model::Writer::UNDO);
     if target.id() != search.table().id {
         return Err(Error::no_table());
     }

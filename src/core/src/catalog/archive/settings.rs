@@ -35,8 +35,9 @@ pub struct FormerSettings {
 impl Settings {
     fn of(definition: &Definition) -> Self {
         let Definition { options, stream, retention_ms, has_long_streams, expiry, .. } = definition.clone();
-        let Options { class, deletion_protected, tags, policies, .. } = options;
-        let options = Options { class, deletion_protected, tags, policies, ..Options::default() };
+        let Options { class, deletion_protected, tags, policies, records_writers, .. } = options;
+        let options =
+            Options { class, deletion_protected, tags, policies, records_writers, ..Options::default() };
         Self { options, stream, retention_ms, has_long_streams, expiry }
     }
 }
@@ -68,8 +69,9 @@ impl History {
         let former = self.former_settings.iter().find(|it| it.until_ms.is_none_or(|ms| time_ms < ms));
         let Some(FormerSettings { settings, .. }) = former.cloned() else { return latest };
         let Settings { options, stream, retention_ms, has_long_streams, expiry } = settings;
-        let Options { class, deletion_protected, tags, policies, .. } = options;
-        let options = Options { class, deletion_protected, tags, policies, ..latest.options.clone() };
+        let Options { class, deletion_protected, tags, policies, records_writers, .. } = options;
+        let options =
+            Options { class, deletion_protected, tags, policies, records_writers, ..latest.options.clone() };
         Definition { options, stream, retention_ms, has_long_streams, expiry, ..latest }
     }
 }

@@ -81,6 +81,7 @@ mod tests {
             old: has_equal_old_image.then(|| image.clone()),
             stored: Some(image),
             is_expiry: false,
+            writer: None,
         });
         encoder.finish()
     }

@@ -63,6 +63,7 @@ impl FakePartition {
                 is_expiry: false,
                 committed_ms: None,
                 salt: None,
+                writer: None,
                 transaction: None,
             });
         }

@@ -79,6 +79,7 @@ mod tests {
             transaction: None,
             committed_ms: None,
             salt: None,
+            writer: None,
         };
         let view_type = StreamViewType::NewImage;
         let events = Events {

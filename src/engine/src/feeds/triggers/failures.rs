@@ -10,8 +10,8 @@ use watertable_core::{
     delivery::DiscardReport,
     expression::ast::{KeyCondition, SortCondition},
     model::{
-        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName, codec,
-        id::TriggerId, limits::PAGE_BYTES_MAX,
+        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName, Writer,
+        codec, id::TriggerId, limits::PAGE_BYTES_MAX,
     },
     partition::{PageLimits, Select, Write, WriteAction, query_range, stored_key},
     stream::{SequenceNumber, label_of},
@@ -84,7 +84,7 @@ async fn write_all(node: &Node, mut writes: Vec<Write>) -> Result<(), Error> {
 /// A write to the key of an item.
 fn write(table: &Table, item: &Item, action: WriteAction) -> Result<Write, Error> {
     let key = stored_key(table.id, &table.key_schema.key_of_item(item)?);
-    Ok(Write::new(key, action))
+    Ok(Write { writer: table.writer(|| Writer::named(Writer::TRIGGER)), ..Write::new(key, action) })
 }
 
 /// A record that was given up.

@@ -98,6 +98,7 @@ mod tests {
             returns_item_on_failure: false,
             reports_size: false,
             call: None,
+            writer: None,
         }
     }
 

@@ -1,10 +1,13 @@
 //! The types of requests between nodes, and of their responses. `wire` pairs them up. Field names are the wire format.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     expression::ast::Projection,
     model::{
+        Writer,
         format::{self, Unreadable},
         id::{GroupId, TableId, Timeline, TransactionInfo, TriggerId},
     },
@@ -239,6 +242,9 @@ pub(crate) struct LoggedChange {
     /// The salt of its entry. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<u64>,
+    /// Who made it. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Arc<Writer>>,
 }
 
 /// The counters of a node since it started, and its sizes.

@@ -367,6 +367,7 @@ fn append_changes(
             transaction: hidden.transaction_at(position),
             committed_ms: hidden.committed_ms_at(position),
             salt,
+            writer: change.writer,
         });
     }
     Ok((bytes, after))
