@@ -1,5 +1,6 @@
 //! How the records of a stream are delivered to functions: filters, batches, retries, the meaning of responses, and the
-//! report on records that are given up. The semantics are those of AWS Lambda's event source mappings.
+//! report on records that are given up. The semantics are those of AWS Lambda's event source mappings. Webhooks have
+//! a few rules of their own: see [`FailureCause`].
 //!
 //! ```text
 //!   record ──► Filter ──► event (its JSON, once) ──► Lane: batches, retries, halves, windows ──► call, or give up
@@ -80,9 +81,10 @@ pub use pattern::Filter;
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;
 pub use progress::LaneProgress;
-pub use response::{CallFailure, FunctionResponse, InvokeProtocol, ResponseContext, Verdict};
+pub use response::{CallFailure, FailureCause, FunctionResponse, InvokeProtocol, ResponseContext, Verdict};
 pub use settings::{
-    Concurrency, Destination, InertSettings, Secret, Settings, SettingsError, TIMEOUT_MS_MAX, check_target,
+    Concurrency, Destination, InertSettings, OUTAGE_MS_DEFAULT, Secret, Settings, SettingsError,
+    TIMEOUT_MS_MAX, check_target,
 };
 pub use subject::{Identity, Subject};
 pub use turns::{CallLimit, CallPhase, TURN_RENEWAL_MS, TurnRequest, Turns};

@@ -10,7 +10,7 @@ use std::{
     io,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -18,14 +18,14 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     HeaderMap, Request, Uri,
-    header::{CONTENT_TYPE, HeaderName, HeaderValue},
+    header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER},
 };
 use hyper_util::{
     client::legacy::Client,
     rt::{TokioExecutor, TokioIo},
 };
 use tower::Service;
-use watertable_wire::rpc::{Authorities, Connector, Io, SecureConnector};
+use watertable_wire::rpc::{Authorities, ClientIdentity, Connector, Io, SecureConnector};
 
 /// Largest answer accepted, bytes. Source: AWS Lambda Developer Guide, "Lambda quotas" (a synchronous answer).
 const ANSWER_BYTES_MAX: usize = 6 * 1024 * 1024;
@@ -35,7 +35,10 @@ const IDLE_MAX: usize = 16;
 
 /// An HTTP client. Cheap to clone.
 #[derive(Clone)]
-pub struct HttpClient(Client<Outward, Full<Bytes>>);
+pub struct HttpClient {
+    pool: Client<Outward, Full<Bytes>>,
+    outward: Outward,
+}
 
 /// An answer.
 #[derive(Clone, Debug)]
@@ -46,6 +49,18 @@ pub struct HttpAnswer {
     pub headers: HeaderMap,
     /// Its body.
     pub body: Bytes,
+}
+
+impl HttpAnswer {
+    /// How long its header `Retry-After` asks to wait at `now_ms`, ms since 1970. Source: RFC 9110, 10.2.3.
+    pub fn retry_after(&self, now_ms: u64) -> Option<Duration> {
+        let text = self.headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+        if let Ok(seconds) = text.parse() {
+            return Some(Duration::from_secs(seconds));
+        }
+        let date = httpdate::parse_http_date(text).ok()?;
+        date.duration_since(UNIX_EPOCH + Duration::from_millis(now_ms)).ok()
+    }
 }
 
 /// Why there is no answer. The text continues a sentence that begins with the program called.
@@ -79,7 +94,15 @@ impl HttpClient {
     ) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_max_idle_per_host(IDLE_MAX);
-        Self(builder.build(Outward { connector, secure, tls: Arc::default() }))
+        let outward = Outward { connector, secure, tls: Arc::default() };
+        Self { pool: builder.build(outward.clone()), outward }
+    }
+
+    /// A client with connections of its own, which shows a certificate to the servers that ask for one.
+    pub fn showing(&self, identity: ClientIdentity) -> Self {
+        let shared = self.outward.clone();
+        let secure = move || shared.tls.get_or_init(&*shared.secure).showing(identity.clone());
+        Self::with_tls(self.outward.connector.clone(), Arc::new(secure))
     }
 
     /// Posts JSON and waits for the answer, at most for `timeout`.
@@ -108,7 +131,7 @@ impl HttpClient {
         request: Request<Full<Bytes>>,
         bytes_max: usize,
     ) -> Result<HttpAnswer, HttpError> {
-        let answer = self.0.request(request).await.map_err(|error| {
+        let answer = self.pool.request(request).await.map_err(|error| {
             let cause = innermost(&error);
             if error.is_connect() { HttpError::Unreachable(cause) } else { HttpError::Broken(cause) }
         })?;
@@ -160,5 +183,24 @@ impl Outward {
         let connector: &dyn Connector =
             if is_tls { self.tls.get_or_init(&*self.secure) } else { &*self.connector };
         connector.connect(format!("{host}:{port}")).await.map(TokioIo::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_a_number_of_seconds_or_a_date() {
+        let after = |text: &'static str| {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(text))]);
+            HttpAnswer { status: 429, headers, body: Bytes::new() }
+                .retry_after(60_000)
+                .map(|pause| pause.as_secs())
+        };
+        assert_eq!(after("30"), Some(30));
+        assert_eq!(after("Thu, 01 Jan 1970 00:03:00 GMT"), Some(120));
+        assert_eq!(after("Thu, 01 Jan 1970 00:00:10 GMT"), None);
+        assert_eq!(after("soon"), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use watertable_core::{
     catalog::StartingPosition,
-    delivery::{Concurrency, Destination, RecordFormat, Secret, Settings, parse_headers},
+    delivery::{Concurrency, Destination, OUTAGE_MS_DEFAULT, RecordFormat, Secret, Settings, parse_headers},
 };
 use watertable_engine::{
     feeds::{FailedRecord, TriggerDefinition},
@@ -54,6 +54,13 @@ fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -
     set(&mut settings.headers, requested.headers.map(|headers| parse_headers(&headers.lines)).transpose()?);
     let format = |is_plain| if is_plain { RecordFormat::Plain } else { RecordFormat::Lambda };
     set(&mut settings.format, requested.plain_records.map(format));
+    if let Some(outage_ms) = requested.outage_millis {
+        // A client that sends back what it was shown must not need a newer format for that.
+        settings.outage_ms = Some(outage_ms).filter(|outage_ms| *outage_ms != OUTAGE_MS_DEFAULT);
+    }
+    if let Some(pem) = requested.client_certificate {
+        settings.client_certificate = Some(pem).filter(|pem| !pem.is_empty()).map(Secret);
+    }
     settings.check()?;
     Ok(settings)
 }
@@ -86,6 +93,8 @@ fn settings_out(settings: &Settings, target: &str) -> v1::TriggerSettings {
         filters: Some(v1::trigger_settings::Filters { patterns: settings.filters.clone() }),
         on_failure: Some(settings.on_failure.as_ref().map(ToString::to_string).unwrap_or_default()),
         timeout_millis: Some(settings.timeout_ms),
+        outage_millis: Some(settings.outage_ms.unwrap_or(OUTAGE_MS_DEFAULT)),
+        client_certificate: None,
         secret: None,
         headers: None,
         plain_records: Some(settings.format == RecordFormat::Plain),
@@ -118,6 +127,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,
         settings: Some(settings_out(&trigger.settings, &trigger.target)),
+        has_client_certificate: trigger.settings.client_certificate.is_some(),
         header_names: trigger.settings.headers.into_keys().collect(),
         target: trigger.target,
         created_millis: trigger.created_ms,

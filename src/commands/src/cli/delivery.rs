@@ -27,6 +27,12 @@ pub(super) struct Settings {
     /// How often to retry a failed batch; -1: until its records are too old [default: -1].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     retries: Option<i32>,
+    /// For how long a webhook may be down before its failures use up --retries, up to 1d; 0s: every failure does
+    /// [default: 5m].
+    ///
+    /// A webhook counts as down if it also fails a call without records.
+    #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
+    outage: Option<Duration>,
     /// Age at which to give up a record, 1m to 7d; none: the stream's retention [default: none].
     #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     max_age: Option<i32>,
@@ -60,6 +66,12 @@ pub(super) struct Settings {
     /// Repeat the option for several. They replace those given before.
     #[arg(long, value_name = "NAME: VALUE", value_parser = read_headers)]
     header: Option<Vec<String>>,
+    /// A PEM file with the certificate that calls show to the function's server, and its chain; empty: none.
+    #[arg(long, value_name = "FILE", value_parser = read_pem)]
+    client_cert: Option<String>,
+    /// A PEM file with the certificate's private key, unless that is in the file of --client-cert.
+    #[arg(long, value_name = "FILE", value_parser = read_pem, requires = "client_cert")]
+    client_key: Option<String>,
     /// The form of the records [default: lambda].
     #[arg(long, value_enum)]
     format: Option<Format>,
@@ -78,6 +90,15 @@ fn read_headers(text: &str) -> Result<String, String> {
     let Some(path) = text.strip_prefix('@') else { return Ok(text.replace('\n', "\r")) }; // the node refuses that
     let lines = flags::read_text(path.as_ref()).map_err(|error| error.to_string())?;
     if lines.trim().is_empty() { Err("the file is empty".to_owned()) } else { Ok(lines) }
+}
+
+/// Returns the text of a file; nothing for an empty path.
+fn read_pem(path: &str) -> Result<String, String> {
+    if path.is_empty() {
+        return Ok(String::new());
+    }
+    let text = flags::read_text(path.as_ref()).map_err(|error| error.to_string())?;
+    if text.trim().is_empty() { Err("the file is empty".to_owned()) } else { Ok(text + "\n") }
 }
 
 fn parse_age(text: &str) -> Result<i32, String> {
@@ -119,6 +140,11 @@ impl Settings {
             timeout_millis: self.call_timeout.map(ms),
             secret: self.secret.clone(),
             maximum_concurrency: self.concurrency,
+            outage_millis: self.outage.map(ms),
+            client_certificate: self
+                .client_cert
+                .clone()
+                .map(|pem| pem + self.client_key.as_deref().unwrap_or_default()),
         }
     }
 

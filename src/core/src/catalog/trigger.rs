@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table};
-use crate::delivery::{LaneProgress, Settings};
+use crate::delivery::{InvokeProtocol, LaneProgress, Settings};
 use crate::model::{
     TableName, format,
     id::{NodeId, TableId, TriggerId},
@@ -258,6 +258,12 @@ impl Trigger {
     pub fn claim(&self, shard: ShardKey) -> Option<Claim> {
         let (settings, target) = (self.settings.clone(), self.target.clone());
         Some(Claim { settings, target, revision: self.revision, progress: self.shards.get(&shard)?.clone() })
+    }
+
+    /// Whether the rules for webhooks hold for it. An event source mapping, which reads only one stream, has Lambda's rules.
+    pub fn is_webhook(&self) -> bool {
+        matches!(self.streams, Streams::Since(_))
+            && InvokeProtocol::of(&self.target) == InvokeProtocol::Webhook
     }
 
     /// The shards to deliver now.

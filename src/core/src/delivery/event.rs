@@ -256,6 +256,7 @@ mod tests {
             error: "KeyError: no".to_owned(),
             status: Some(200),
             function_error: Some("Unhandled".to_owned()),
+            ..CallFailure::new("")
         };
         let given_up = DiscardReport {
             batch: &batch,

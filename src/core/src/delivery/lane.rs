@@ -11,7 +11,8 @@
 //! - A batch is never tried more often than the rules say; attempts that did not reach the function do not count.
 //!
 //! Where AWS documents nothing:
-//! - The pause after a failure doubles from 100 ms to 30 s.
+//! - The pause after a failure doubles from 100 ms to 30 s. A webhook with limited retries gets at least a second after a
+//!   failure that counts.
 //! - If a function names the first record of a batch as failed, nothing was delivered, and bisecting halves the
 //!   batch.
 //! - A tumbling window is closed one second after its end at the earliest, because an entry may still be on its way.
@@ -22,7 +23,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::progress::{BatchProgress, LaneProgress, WindowProgress};
-use super::response::{CallFailure, STATE_BYTES_MAX, Verdict};
+use super::response::{CallFailure, FailureCause, STATE_BYTES_MAX, Verdict};
 use super::settings::Settings;
 use crate::stream::{Cursor, SequenceNumber};
 
@@ -31,6 +32,10 @@ use crate::stream::{Cursor, SequenceNumber};
 pub(crate) const BATCH_BYTES_MAX: usize = 6 * 1024 * 1024 - 64 * 1024 - STATE_BYTES_MAX;
 const PAUSE_MS_MIN: u64 = 100;
 const PAUSE_MS_MAX: u64 = 30_000;
+/// The first pause between the attempts of a webhook whose retries are limited.
+const WEBHOOK_PAUSE_MS_MIN: u64 = 1000;
+/// The longest `Retry-After` that is honoured.
+const RETRY_AFTER_MS_MAX: u64 = 3_600_000;
 /// How long after the end of a tumbling window its records may still come, milliseconds.
 const WINDOW_GRACE_MS: u64 = 1000;
 /// Largest state of a tumbling window that is saved, bytes. Our limit: it is logged with every call.
@@ -62,6 +67,8 @@ pub struct LaneSettings {
     age_ms_max: u64,
     bisect: bool,
     tumbling_ms: u64,
+    /// For how long an [outage](FailureCause::Outage) does not count; 0: Lambda's rules hold.
+    outage_ms: u64,
 }
 
 impl LaneSettings {
@@ -74,7 +81,13 @@ impl LaneSettings {
             age_ms_max: settings.record_age_ms_max.unwrap_or(retention_ms).min(retention_ms),
             bisect: settings.bisect,
             tumbling_ms: settings.tumbling_ms,
+            outage_ms: 0,
         }
+    }
+
+    /// The same rules for a webhook that may be down for `outage_ms`.
+    pub fn with_outage(self, outage_ms: u64) -> Self {
+        Self { outage_ms, ..self }
     }
 }
 
@@ -160,12 +173,18 @@ impl BatchState {
         Self { batch, consecutive_failures: 0, retry_at_ms: 0, failure: None }
     }
 
-    fn pause(&mut self, failure: Option<CallFailure>, now_ms: u64) {
-        let pause_ms = PAUSE_MS_MIN.saturating_mul(1 << self.consecutive_failures.min(20)).min(PAUSE_MS_MAX);
+    fn pause(&mut self, failure: CallFailure, now_ms: u64) {
+        let asked_ms = failure.retry_after_ms.min(RETRY_AFTER_MS_MAX);
+        let pause_ms = doubled(PAUSE_MS_MIN, self.consecutive_failures).max(asked_ms);
         self.consecutive_failures += 1;
         self.retry_at_ms = now_ms.saturating_add(pause_ms);
-        self.failure = failure;
+        self.failure = Some(failure);
     }
+}
+
+/// A pause that has been doubled so often, up to [`PAUSE_MS_MAX`].
+fn doubled(first_ms: u64, times: u32) -> u64 {
+    first_ms.saturating_mul(1 << times.min(20)).min(PAUSE_MS_MAX)
 }
 
 #[derive(Clone, Debug)]
@@ -206,6 +225,10 @@ pub struct Lane {
     /// The number of records being delivered or given up.
     busy: Option<usize>,
     window: Option<Window>,
+    /// Since when the webhook has been down, ms since 1970.
+    outage_since_ms: Option<u64>,
+    /// The most bytes of a new batch. It falls when the webhook finds a batch too large.
+    batch_bytes_max: usize,
 }
 
 impl Lane {
@@ -231,6 +254,8 @@ impl Lane {
             is_flushing: false,
             busy: None,
             window,
+            outage_since_ms: None,
+            batch_bytes_max: BATCH_BYTES_MAX,
         }
     }
 
@@ -435,8 +460,9 @@ impl Lane {
         let (mut count, mut bytes) = (0, 0);
         for record in &self.records {
             bytes += record.event.len() + 1;
-            let fits =
-                count < self.settings.batch_size && bytes <= BATCH_BYTES_MAX && record.created_ms < end_ms;
+            let fits = count < self.settings.batch_size
+                && bytes <= self.batch_bytes_max
+                && record.created_ms < end_ms;
             if !fits && count > 0 {
                 break;
             }
@@ -479,6 +505,7 @@ impl Lane {
     /// Handles the result of the call.
     pub fn on_response(&mut self, verdict: Verdict, now_ms: u64) {
         let count = self.busy.take().expect("a response follows a call");
+        let is_excused = self.note_outage(&verdict, now_ms);
         match verdict {
             Verdict::Delivered { state } => {
                 self.remove_batch(count, now_ms);
@@ -494,9 +521,35 @@ impl Lane {
                 let failure = CallFailure::new(format!("the function reports a failure at {number}"));
                 self.failed(count - done, done > 0 && self.settings.bisect, failure, now_ms);
             }
+            Verdict::Failed(failure) if is_excused => self.front().pause(failure, now_ms),
+            Verdict::Failed(failure) if failure.cause == FailureCause::Size && count > 1 => {
+                self.shrink(count)
+            }
             Verdict::Failed(failure) => self.failed(count, false, failure, now_ms),
-            Verdict::Busy(failure) => self.front().pause(Some(failure), now_ms),
+            Verdict::Busy(failure) => self.front().pause(failure, now_ms),
         }
+    }
+
+    /// Notes whether the webhook is down. Returns whether it is, and has not been down for too long yet.
+    fn note_outage(&mut self, verdict: &Verdict, now_ms: u64) -> bool {
+        match verdict {
+            Verdict::Failed(failure) if failure.cause == FailureCause::Outage => {
+                let since_ms = *self.outage_since_ms.get_or_insert(now_ms);
+                now_ms.saturating_sub(since_ms) < self.settings.outage_ms
+            }
+            Verdict::Busy(_) => false,
+            Verdict::Failed(_) | Verdict::FailedFrom { .. } | Verdict::Delivered { .. } => {
+                self.outage_since_ms = None;
+                false
+            }
+        }
+    }
+
+    /// Halves the batch at the front, of `count` records, and keeps later batches smaller than it.
+    fn shrink(&mut self, count: usize) {
+        let bytes: usize = self.records.iter().take(count).map(|record| record.event.len() + 1).sum();
+        self.batch_bytes_max = self.batch_bytes_max.min(bytes / 2);
+        self.split(count / 2);
     }
 
     fn front(&mut self) -> &mut BatchState {
@@ -507,6 +560,7 @@ impl Lane {
     fn failed(&mut self, count: usize, is_split: bool, failure: CallFailure, now_ms: u64) {
         let halves = self.settings.bisect && !is_split && count > 1;
         let middle = halves.then(|| self.records[count / 2 - 1].at());
+        let has_webhook_rules = self.settings.outage_ms > 0;
         let front = self.front();
         front.batch.calls += 1;
         if !halves && !is_split {
@@ -517,7 +571,11 @@ impl Lane {
             front.batch.to = middle;
             front.consecutive_failures = 0;
         }
-        front.pause(Some(failure.clone()), now_ms);
+        front.pause(failure.clone(), now_ms);
+        if has_webhook_rules && !halves && !is_split {
+            let pause_ms = doubled(WEBHOOK_PAUSE_MS_MIN, whole.attempts - 1);
+            front.retry_at_ms = front.retry_at_ms.max(now_ms.saturating_add(pause_ms));
+        }
         if halves {
             let second = BatchState { failure: Some(failure), ..BatchState::new(whole) };
             self.pending.insert(1, second);

@@ -65,6 +65,71 @@ fn without_a_window_what_is_there_goes_at_once() {
     assert_eq!(lane.progress().next, Some(Cursor { index: 4, ordinal: 1 }));
 }
 
+fn webhook_lane() -> Lane {
+    Lane::new(LaneSettings::new(&settings(), RETENTION_MS).with_outage(60_000), LaneProgress::default())
+}
+
+fn failed_by(cause: FailureCause) -> Verdict {
+    Verdict::Failed(CallFailure { cause, ..CallFailure::new("no") })
+}
+
+/// Answers every call alike until the lane gives up its batch. Returns when that is, and the number of calls.
+fn fail_until_given_up(lane: &mut Lane, verdict: &Verdict) -> (u64, u32) {
+    let (mut now_ms, mut calls) = (0, 0);
+    loop {
+        match lane.next_action(now_ms) {
+            LaneAction::Call(_) => {
+                calls += 1;
+                lane.on_response(verdict.clone(), now_ms);
+            }
+            LaneAction::Wait(Some(until_ms)) => now_ms = until_ms,
+            LaneAction::Discard(..) => return (now_ms, calls),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn the_outage_of_a_webhook_counts_only_once_it_has_lasted_too_long() {
+    let mut lane = webhook_lane();
+    offer(&mut lane, 0..1, 0);
+    let (given_up_ms, _) = fail_until_given_up(&mut lane, &failed_by(FailureCause::Outage));
+    assert!((60_000..=120_000).contains(&given_up_ms), "{given_up_ms}");
+}
+
+#[test]
+fn a_bad_record_gets_its_retries_a_second_apart() {
+    let mut lane = webhook_lane();
+    offer(&mut lane, 0..1, 0);
+    assert_eq!(fail_until_given_up(&mut lane, &failed()), (1000, 2));
+}
+
+#[test]
+fn retry_after_is_honoured_up_to_an_hour() {
+    for (retry_after_ms, pause_ms) in [(0, 100), (45_000, 45_000), (u64::MAX, 3_600_000)] {
+        let mut lane = webhook_lane();
+        offer(&mut lane, 0..1, 0);
+        call(&mut lane, 0);
+        lane.on_response(Verdict::Busy(CallFailure { retry_after_ms, ..CallFailure::new("later") }), 0);
+        assert_eq!(lane.next_action(0), LaneAction::Wait(Some(pause_ms)));
+    }
+}
+
+#[test]
+fn a_batch_that_is_too_large_is_halved_and_later_ones_stay_small() {
+    let mut lane = lane(&Settings { batch_size: 4, retries_max: Some(0), ..settings() });
+    offer(&mut lane, 0..9, 0);
+    assert_eq!(call(&mut lane, 0), [0, 1, 2, 3]);
+    lane.on_response(failed_by(FailureCause::Size), 0);
+    for batch in [[0, 1], [2, 3], [4, 5], [6, 7]] {
+        assert_eq!(call(&mut lane, 0), batch);
+        lane.on_response(delivered(), 0);
+    }
+    assert_eq!(call(&mut lane, 0), [8]);
+    lane.on_response(failed_by(FailureCause::Size), 0);
+    assert!(matches!(lane.next_action(0), LaneAction::Discard(..)), "a single record cannot be halved");
+}
+
 #[test]
 fn a_batch_gathers_until_its_window_ends_or_it_is_full() {
     let mut lane = lane(&Settings { batching_window_ms: 500, ..settings() });

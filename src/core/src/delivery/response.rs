@@ -64,6 +64,16 @@ pub enum Verdict {
     Busy(CallFailure),
 }
 
+impl Verdict {
+    /// Why the whole batch has failed, if it has.
+    pub fn failure_mut(&mut self) -> Option<&mut CallFailure> {
+        match self {
+            Self::Failed(failure) | Self::Busy(failure) => Some(failure),
+            Self::Delivered { .. } | Self::FailedFrom { .. } => None,
+        }
+    }
+}
+
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallFailure {
@@ -73,12 +83,33 @@ pub struct CallFailure {
     pub status: Option<u16>,
     /// Lambda's name for the kind of failure, if it has one.
     pub function_error: Option<String>,
+    /// What is to blame.
+    pub cause: FailureCause,
+    /// How long the webhook has asked to be left alone, by `Retry-After`, ms.
+    pub retry_after_ms: u64,
+}
+
+/// What is to blame for a failed call. Lambda always blames the records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureCause {
+    /// The records: the failure counts as an attempt.
+    Records,
+    /// The webhook is down, because it has also failed a call without records. That counts only once it has lasted too long.
+    Outage,
+    /// The webhook has answered 413. Several records are tried again in halves, and that does not count.
+    Size,
 }
 
 impl CallFailure {
     /// A failure with nothing but a description.
     pub fn new(error: impl Into<String>) -> Self {
-        Self { error: error.into(), status: None, function_error: None }
+        Self {
+            error: error.into(),
+            status: None,
+            function_error: None,
+            cause: FailureCause::Records,
+            retry_after_ms: 0,
+        }
     }
 }
 
@@ -181,8 +212,8 @@ impl FunctionResponse {
     }
 
     fn failure_with(&self, error: String, function_error: Option<String>) -> CallFailure {
-        let error = error.chars().take(ERROR_CHARS_MAX).collect();
-        CallFailure { error, status: Some(self.status), function_error }
+        let error: String = error.chars().take(ERROR_CHARS_MAX).collect();
+        CallFailure { status: Some(self.status), function_error, ..CallFailure::new(error) }
     }
 
     fn excerpt(&self) -> String {

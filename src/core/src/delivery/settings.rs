@@ -26,6 +26,12 @@ pub(crate) const TARGET_BYTES_MAX: usize = 2048;
 /// Longest secret, bytes. Our limit.
 pub(crate) const SECRET_BYTES_MAX: usize = 256;
 
+/// The default and the largest [`Settings::outage_ms`].
+pub const OUTAGE_MS_DEFAULT: u64 = 300_000;
+const OUTAGE_MS_MAX: u64 = 86_400_000;
+/// Longest client certificate, with its chain and its key, bytes. Our limit.
+const CERTIFICATE_BYTES_MAX: usize = 32 * 1024;
+
 /// How a trigger delivers. The defaults are those of AWS Lambda, except `timeout_ms`; times are in milliseconds here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -66,6 +72,13 @@ pub struct Settings {
     /// The form of the records. Since format 14.
     #[serde(default)]
     pub format: RecordFormat,
+    /// For how long a webhook may be down before its failures count as attempts, milliseconds: up to a day; absent: 5 minutes.
+    /// Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_ms: Option<u64>,
+    /// The certificate that calls show, with its chain and its private key, in PEM. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_certificate: Option<Secret>,
 }
 
 /// How many calls of a trigger may run at once.
@@ -121,6 +134,8 @@ impl Default for Settings {
             echoed: InertSettings::default(),
             headers: Headers::new(),
             format: RecordFormat::Lambda,
+            outage_ms: None,
+            client_certificate: None,
         }
     }
 }
@@ -185,6 +200,12 @@ impl Settings {
         }
         within("TumblingWindow (milliseconds)", self.tumbling_ms, (0, TUMBLING_MS_MAX))?;
         within("Timeout (milliseconds)", self.timeout_ms, (1, TIMEOUT_MS_MAX))?;
+        within("Outage (milliseconds)", self.outage_ms.unwrap_or(0), (0, OUTAGE_MS_MAX))?;
+        if self.client_certificate.as_ref().is_some_and(|pem| pem.0.len() > CERTIFICATE_BYTES_MAX) {
+            let why =
+                format!("the client certificate and its key must have at most {CERTIFICATE_BYTES_MAX} bytes");
+            return Err(SettingsError::Invalid(why));
+        }
         if self.tumbling_ms > 0 && self.parallel > 1 {
             let why = "a tumbling window has one state for a shard: it needs a ParallelizationFactor of 1";
             return Err(SettingsError::Invalid(why.to_owned()));

@@ -20,8 +20,8 @@ use watertable_core::{
         StartingPosition, Streams, Table, Trigger, TriggerCommand,
     },
     delivery::{
-        Batch, CallFailure, Concurrency, Destination, Filter, LaneRecord, RecordFormat, Settings, Verdict,
-        check_target,
+        Batch, CallFailure, Concurrency, Destination, FailureCause, Filter, LaneRecord, RecordFormat,
+        Settings, Verdict, check_target,
     },
     model::{
         StreamViewType, TableName, format,
@@ -250,6 +250,10 @@ impl Feeds {
         if !settings.headers.is_empty() || settings.format != RecordFormat::Lambda {
             self.node.require_format(format::RESOLVED, "headers and plain records")?;
         }
+        if settings.outage_ms.is_some() || settings.client_certificate.is_some() {
+            self.node.require_format(format::WEBHOOKS, "times for outages, and client certificates")?;
+        }
+        function::client_identity(settings)?;
         view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))?;
         match &settings.on_failure {
             Some(Destination::Table(to)) if to == table => Err(Error::Invalid(format!(
@@ -338,11 +342,11 @@ impl Feeds {
             redriven.last = failed.last().map(|last| last.failure_id.clone());
         }
         let mut rest = failed.as_slice();
+        let mut batch_size = trigger.settings.batch_size as usize;
         while let Some(first) = rest.first() {
-            let size = rest.iter().take(trigger.settings.batch_size as usize);
+            let size = rest.iter().take(batch_size);
             let (batch, later) =
                 rest.split_at(size.take_while(|other| other.shard_id == first.shard_id).count());
-            rest = later;
             let shard = ShardId::parse(&first.shard_id);
             let accepted = match self.call_once(&trigger, shard, batch).await {
                 Verdict::Delivered { .. } => batch,
@@ -353,11 +357,16 @@ impl Feeds {
                     let before = batch.iter().take_while(|failed| failed.number < Some(number)).count();
                     batch.split_at(before).0
                 }
+                Verdict::Failed(failure) if failure.cause == FailureCause::Size && batch.len() > 1 => {
+                    batch_size = batch.len() / 2;
+                    continue;
+                }
                 Verdict::Failed(failure) | Verdict::Busy(failure) => {
                     redriven.error.get_or_insert(failure.error);
                     &[]
                 }
             };
+            rest = later;
             failures::delete(&self.node, table, id, accepted).await?;
             redriven.delivered += accepted.len();
             redriven.failed += batch.len() - accepted.len();
@@ -396,17 +405,21 @@ impl Feeds {
 
     /// Calls a trigger's function once, outside its deliveries.
     async fn call_once(&self, trigger: &Trigger, shard: Option<ShardId>, batch: &[FailedRecord]) -> Verdict {
-        let table = self.node.catalog().tables.get(&trigger.table).map(|table| table.name.clone());
-        let (Some(shard), Some(table)) = (shard, table) else {
+        let catalog = self.node.catalog();
+        let (Some(shard), Some(table)) = (shard, catalog.tables.get(&trigger.table)) else {
             return Verdict::Failed(CallFailure::new(
                 "the shard id of these records is invalid, or the table was deleted",
             ));
         };
-        let stream = StreamArn { table, stream_ms: shard.created_ms };
-        let settings = Settings { tumbling_ms: 0, ..trigger.settings.clone() };
+        // No retries are counted here, so there is no need to find out whether the function is down.
+        let settings = Settings { tumbling_ms: 0, retries_max: None, ..trigger.settings.clone() };
         let progress = trigger.shards.get(&shard.into());
         let rewinds = progress.map_or(0, ShardProgress::rewinds);
-        let caller = Caller::new(trigger.id, trigger.target.clone(), settings, shard, stream, rewinds);
+        let trigger = Trigger { settings, ..trigger.clone() };
+        let caller = match Caller::new(self.node.http(), &trigger, table, shard, rewinds) {
+            Ok(caller) => caller,
+            Err(error) => return Verdict::Failed(CallFailure::new(error.to_string())),
+        };
         let parcel = |failed: &FailedRecord| {
             Some(LaneRecord { number: failed.number?, created_ms: 0, event: failed.record.clone().into() })
         };

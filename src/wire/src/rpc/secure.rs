@@ -7,7 +7,8 @@ use tokio_rustls::{
     TlsConnector,
     rustls::{
         self, CertificateError, ClientConfig, RootCertStore,
-        pki_types::{CertificateDer, ServerName, pem::PemObject},
+        client::ResolvesClientCert,
+        pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     },
 };
 
@@ -51,6 +52,30 @@ impl Authorities {
     }
 }
 
+/// A certificate that a client shows, with its private key.
+#[derive(Clone, Debug)]
+pub struct ClientIdentity(Arc<dyn ResolvesClientCert>);
+
+impl ClientIdentity {
+    /// Reads a certificate, its chain and its key from PEM. Errors: what is wrong with them.
+    pub fn from_pem(pem: &str) -> Result<Self, String> {
+        let pem = pem.replace('\u{feff}', "");
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(|_| "it is not valid PEM")?;
+        if chain.is_empty() {
+            return Err("it has no certificate".to_owned());
+        }
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
+            .map_err(|_| "it has no private key without a password")?;
+        let config = ClientConfig::builder()
+            .with_root_certificates(RootCertStore::empty())
+            .with_client_auth_cert(chain, key)
+            .map_err(|error| format!("its key cannot be used with its certificate: {error}"))?;
+        Ok(Self(config.client_auth_cert_resolver))
+    }
+}
+
 /// Adds TLS to the connections of another connector.
 #[derive(Clone)]
 pub struct SecureConnector {
@@ -68,6 +93,15 @@ impl SecureConnector {
         let mut config = ClientConfig::builder().with_root_certificates(authorities.0).with_no_client_auth();
         config.alpn_protocols = vec![protocol.into()];
         Self { below, config: Arc::new(config), name: None }
+    }
+
+    /// The same connector, but it shows a certificate to the servers that ask for one.
+    pub fn showing(&self, identity: ClientIdentity) -> Self {
+        let mut config = ClientConfig::clone(&self.config);
+        config.client_auth_cert_resolver = identity.0;
+        // A resumed session would have the identity with which it began.
+        config.resumption = rustls::client::Resumption::disabled();
+        Self { config: Arc::new(config), ..self.clone() }
     }
 }
 

@@ -5,22 +5,30 @@ use std::{sync::Arc, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::{
+    StatusCode,
+    header::{HeaderName, HeaderValue},
+};
 use sha2::Sha256;
 use tokio::{sync::oneshot, time::Instant};
 use watertable_core::{
+    catalog::{Table, Trigger},
     delivery::{
-        Batch, CallFailure, CallLimit, Destination, DiscardReport, FunctionResponse, InvokeProtocol,
-        ResponseContext, Settings, Verdict,
+        Batch, CallFailure, CallLimit, Destination, DiscardReport, FailureCause, FunctionResponse,
+        InvokeProtocol, OUTAGE_MS_DEFAULT, ResponseContext, Settings, Verdict,
     },
     model::id::TriggerId,
     stream::{ShardId, StreamArn},
 };
-use watertable_net::http_client::HttpError;
+use watertable_net::http_client::{HttpClient, HttpError};
+use watertable_wire::rpc::ClientIdentity;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{failures, turn::Turn};
-use crate::{node::Node, telemetry::FunctionCall};
+use crate::{
+    node::{Error, Node},
+    telemetry::FunctionCall,
+};
 
 /// The header with a call's signature: `t=<ms since 1970>,v1=<HMAC-SHA-256 of "t.body" in hex>`.
 const SIGNATURE: HeaderName = HeaderName::from_static("x-watertable-signature");
@@ -35,9 +43,11 @@ const FUNCTION_ERROR: &str = "x-amz-function-error";
 const ERROR_TYPE: &str = "x-amzn-errortype";
 /// How long a destination may take to respond.
 const DESTINATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a webhook may take for the call without records that shows whether it is down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What all calls for one shard share.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Caller {
     pub id: TriggerId,
     pub target: String,
@@ -48,20 +58,44 @@ pub(crate) struct Caller {
     pub stream_arn: String,
     /// How often the shard was rewound: its batches then have new names, so that they count again.
     pub rewinds: u32,
+    /// Whether the rules for webhooks hold. An event source mapping has Lambda's, whatever its address is.
+    is_webhook: bool,
+    /// Whether the table was ever recovered.
+    is_forked: bool,
+    http: HttpClient,
 }
 
 impl Caller {
-    /// Creates the caller of a trigger's function for one shard.
+    /// Creates the caller of a trigger's function for one shard. Errors: its client certificate cannot be used.
     pub(crate) fn new(
-        id: TriggerId,
-        target: String,
-        settings: Settings,
+        http: &HttpClient,
+        trigger: &Trigger,
+        table: &Table,
         shard: ShardId,
-        stream: StreamArn,
         rewinds: u32,
-    ) -> Self {
-        let (protocol, stream_arn) = (InvokeProtocol::of(&target), stream.to_string());
-        Self { id, target, protocol, settings, shard, stream, stream_arn, rewinds }
+    ) -> Result<Self, Error> {
+        let protocol = InvokeProtocol::of(&trigger.target);
+        let stream = StreamArn { table: table.name.clone(), stream_ms: shard.created_ms };
+        let identity = client_identity(&trigger.settings)?;
+        Ok(Self {
+            id: trigger.id,
+            target: trigger.target.clone(),
+            protocol,
+            settings: trigger.settings.clone(),
+            shard,
+            stream_arn: stream.to_string(),
+            stream,
+            rewinds,
+            is_webhook: trigger.is_webhook(),
+            is_forked: !table.forks.is_empty(),
+            http: identity.map_or_else(|| http.clone(), |identity| http.showing(identity)),
+        })
+    }
+
+    /// For how long an outage does not use up retries; 0: every failure counts, or the retries are not limited.
+    pub(crate) fn outage_ms(&self) -> u64 {
+        let is_limited = self.is_webhook && self.settings.retries_max.is_some();
+        if is_limited { self.settings.outage_ms.unwrap_or(OUTAGE_MS_DEFAULT) } else { 0 }
     }
 
     /// The trigger's limit of calls at once, if it has one.
@@ -71,12 +105,12 @@ impl Caller {
 
     /// Calls the function with a batch. A call in a turn goes on if this future is dropped, because the function does.
     pub(crate) async fn call(self: Arc<Self>, node: &Node, batch: Batch, turn: Option<Turn>) -> Verdict {
-        let Some(turn) = turn else { return self.post(node, &batch).await };
+        let Some(turn) = turn else { return self.attempt(node, &batch).await };
         let (sender, verdict) = oneshot::channel();
         let owned = node.clone();
         node.spawn("call", async move {
             let started = Instant::now();
-            let _ = sender.send(self.post(&owned, &batch).await); // the caller may be gone
+            let _ = sender.send(self.attempt(&owned, &batch).await); // the caller may be gone
             if started.elapsed() >= Duration::from_millis(self.settings.timeout_ms) {
                 tokio::time::sleep(turn.grace).await;
             }
@@ -85,9 +119,31 @@ impl Caller {
         verdict.await.unwrap_or_else(|_| Verdict::Busy(CallFailure::new("the node is stopping")))
     }
 
-    async fn post(&self, node: &Node, batch: &Batch) -> Verdict {
-        let body = batch.event(self.shard, &self.stream_arn);
+    /// Calls the function. If a webhook fails and that would use up a retry, finds out whether the webhook is down.
+    async fn attempt(&self, node: &Node, batch: &Batch) -> Verdict {
         let timeout = Duration::from_millis(self.settings.timeout_ms);
+        let mut posted = self.post(node, batch, timeout).await;
+        if self.outage_ms() == 0 || batch.records.is_empty() {
+            return posted.verdict;
+        }
+        if posted.is_broken {
+            // The server may have closed a kept connection just as the call was sent.
+            posted = self.post(node, batch, timeout).await;
+        }
+        if let Verdict::Failed(failure @ CallFailure { cause: FailureCause::Records, .. }) =
+            &mut posted.verdict
+        {
+            let empty = Batch { records: Vec::new(), calls: 0, window: None };
+            let probed = self.post(node, &empty, timeout.min(PROBE_TIMEOUT)).await;
+            if !probed.is_accepted {
+                failure.cause = FailureCause::Outage;
+            }
+        }
+        posted.verdict
+    }
+
+    async fn post(&self, node: &Node, batch: &Batch, timeout: Duration) -> Posted {
+        let body = batch.event(self.shard, &self.stream_arn);
         let mut headers = self.headers(node, &body);
         headers.extend(self.batch_headers(batch));
         let own =
@@ -96,7 +152,11 @@ impl Caller {
         let payload = FunctionCall::excerpt(&body, FunctionCall::PAYLOAD_BYTES_MAX);
         let (started, records) = (Instant::now(), batch.records.len() as u32);
         let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };
-        let verdict = match node.http().post(&self.target, &headers, body, timeout).await {
+        let answer = self.http.post(&self.target, &headers, body, timeout).await;
+        let is_broken = matches!(answer, Err(HttpError::Broken(_)));
+        let is_accepted = answer.as_ref().is_ok_and(|answer| (200..300).contains(&answer.status));
+        let retry_after = answer.as_ref().ok().and_then(|answer| answer.retry_after(node.now_ms()));
+        let mut verdict = match answer {
             Ok(response) => {
                 call.status = Some(response.status);
                 call.answer = FunctionCall::excerpt(&response.body, FunctionCall::ANSWER_BYTES_MAX);
@@ -120,6 +180,13 @@ impl Caller {
             Err(error @ HttpError::Unreachable(_)) => Verdict::Busy(failure(&error)),
             Err(error @ (HttpError::TimedOut(_) | HttpError::Broken(_))) => Verdict::Failed(failure(&error)),
         };
+        if let Some(failure) = verdict.failure_mut().filter(|_| self.is_webhook) {
+            failure.retry_after_ms =
+                retry_after.map_or(0, |pause| pause.as_millis().try_into().unwrap_or(u64::MAX));
+            if failure.status == Some(StatusCode::PAYLOAD_TOO_LARGE.as_u16()) {
+                failure.cause = FailureCause::Size;
+            }
+        }
         call.took_us = started.elapsed().as_micros() as u64;
         call.error = match &verdict {
             Verdict::Delivered { .. } => None,
@@ -127,16 +194,18 @@ impl Caller {
             Verdict::Failed(failure) | Verdict::Busy(failure) => Some(failure.error.clone()),
         };
         node.metrics().function_calls.add(self.id, call);
-        verdict
+        Posted { verdict, is_broken, is_accepted }
     }
 
     /// The headers that name a batch; none if it has no records.
     fn batch_headers(&self, batch: &Batch) -> Vec<(HeaderName, HeaderValue)> {
-        if batch.records.is_empty() {
-            return Vec::new();
-        }
-        let numbers =
+        let Some(last) = batch.records.last() else { return Vec::new() };
+        let mut numbers =
             batch.records.iter().map(|parcel| parcel.number.to_string()).collect::<Vec<_>>().join(" ");
+        // Two recoveries from the same state give out the same numbers, but the events have different ids.
+        if self.is_forked && last.number.generation > 0 {
+            numbers += &format!(" {}", xxh3_128(&last.event));
+        }
         let name = format!(
             "{:032x}",
             xxh3_128(format!("{} {} {} {numbers}", self.id, self.rewinds, self.shard).as_bytes())
@@ -193,6 +262,23 @@ impl Caller {
             Err(error) => Err(format!("{url} {error}")),
         }
     }
+}
+
+/// The result of one call.
+struct Posted {
+    verdict: Verdict,
+    /// Whether the connection broke before the answer was complete.
+    is_broken: bool,
+    /// Whether the status was 2xx.
+    is_accepted: bool,
+}
+
+/// The certificate that a trigger's calls show, if it has one. Errors: `Invalid`.
+pub(super) fn client_identity(settings: &Settings) -> Result<Option<ClientIdentity>, Error> {
+    let identity = settings.client_certificate.as_ref().map(|pem| ClientIdentity::from_pem(&pem.0));
+    identity
+        .transpose()
+        .map_err(|why| Error::Invalid(format!("the client certificate cannot be used: {why}")))
 }
 
 fn failure(error: &HttpError) -> CallFailure {

@@ -25,7 +25,7 @@ use futures::{
 use tokio::time::{Duration, Instant};
 use watertable_core::{
     catalog::{
-        Catalog, Claim, Command, Outcome, ProgressReport, ShardKey, ShardPosition, ShardProgress,
+        Catalog, Claim, Command, Outcome, ProgressReport, ShardKey, ShardPosition, ShardProgress, Trigger,
         TriggerCommand, Trouble,
     },
     delivery::{
@@ -34,7 +34,7 @@ use watertable_core::{
     },
     model::{format, id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
-    stream::{Cursor, RecordBuilder, StreamArn},
+    stream::{Cursor, RecordBuilder},
 };
 use watertable_runtime::{finished, reached};
 
@@ -181,10 +181,12 @@ impl Delivery {
         let stream = table.stream(shard.stream_ms).ok_or(Error::Trimmed)?;
         let partition = catalog.partitions.get(&shard.group).ok_or_else(Error::no_table)?;
         let filter = settings.check()?;
-        let rules = LaneSettings::new(&settings, table.retention_ms);
-        let lanes = lanes(&rules, &progress.lanes, settings.parallel as usize);
-        let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-        let caller = Caller::new(id, target, settings, shard.id(), arn, progress.rewinds());
+        let listed =
+            catalog.triggers.get(&id).ok_or_else(|| Error::unavailable("the trigger is not known here"))?;
+        let trigger = Trigger { target, settings, ..listed.clone() };
+        let caller = Caller::new(feeds.node.http(), &trigger, table, shard.id(), progress.rewinds())?;
+        let rules = LaneSettings::new(&trigger.settings, table.retention_ms).with_outage(caller.outage_ms());
+        let lanes = lanes(&rules, &progress.lanes, trigger.settings.parallel as usize);
         tracing::info!(trigger = %id, table = %table.label(feeds.node.is_encrypted()), group = shard.group.0, epoch = progress.epoch, "delivery started");
         let projection = RecordBuilder {
             group: partition.group,
