@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 use watertable_core::{
     access::signature::{decode_path, query_parameter, query_parameters},
     catalog::{StartingPosition, Trigger},
-    delivery::{Destination, InertSettings, Settings, TIMEOUT_MS_MAX},
+    delivery::{Destination, InertSettings, Settings, TIMEOUT_MS_MAX, shown_address},
     model::format,
     stream::StreamArn,
     tree::CollectTree,
@@ -530,7 +530,9 @@ async fn list(caller: &Guarded, query: &str) -> Result<Value, Exception> {
     };
     let function = query_parameter(query, "FunctionName").map(|name| function(caller, &name)).transpose()?;
     let filter = |trigger: &Trigger| {
-        function.as_ref().is_none_or(|(address, _)| trigger.target == *address)
+        function
+            .as_ref()
+            .is_none_or(|(address, _)| [&trigger.target, &shown_address(&trigger.target)].contains(&address))
             && marker.as_ref().is_none_or(|marker| trigger.id.to_string() > *marker)
     };
     let (page, has_more) = mappings::list(caller, source.as_deref(), filter, max).await?;
@@ -550,14 +552,14 @@ fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<
     let function = match &trigger.function {
         Some(arn) if arn.starts_with("arn:") => arn.clone(),
         Some(name) => format!("{ARN}:function:{name}"),
-        None => trigger.target.clone(),
+        None => shown_address(&trigger.target),
     };
     let seconds = |ms: u64| ms / 1000;
     let on_failure = match &settings.on_failure {
         Some(Destination::Table(table)) => {
             json!({ "Destination": watertable_core::stream::table_arn(table) })
         }
-        Some(Destination::Url(url)) => json!({ "Destination": url }),
+        Some(Destination::Url(url)) => json!({ "Destination": shown_address(url) }),
         None => json!({}),
     };
     let steady = if trigger.enabled { "Enabled" } else { "Disabled" };

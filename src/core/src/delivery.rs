@@ -57,6 +57,7 @@
 
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // a new variant is decided on wherever it matters
 
+mod address;
 #[cfg(test)]
 mod agreement_test;
 mod event;
@@ -73,6 +74,7 @@ mod subject;
 mod text;
 mod turns;
 
+pub use address::{has_hidden_parts, hide_secrets_of, origin_of, shown_address};
 pub use event::{DiscardReport, RecordFormat, event_of};
 pub use headers::{Headers, parse_headers};
 pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, ShortLived};

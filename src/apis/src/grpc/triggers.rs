@@ -2,7 +2,10 @@
 
 use watertable_core::{
     catalog::StartingPosition,
-    delivery::{Concurrency, Destination, OUTAGE_MS_DEFAULT, RecordFormat, Secret, Settings, parse_headers},
+    delivery::{
+        Concurrency, Destination, OUTAGE_MS_DEFAULT, RecordFormat, Secret, Settings, parse_headers,
+        shown_address,
+    },
 };
 use watertable_engine::{
     feeds::{FailedRecord, TriggerDefinition},
@@ -129,7 +132,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         settings: Some(settings_out(&trigger.settings, &trigger.target)),
         has_client_certificate: trigger.settings.client_certificate.is_some(),
         header_names: trigger.settings.headers.into_keys().collect(),
-        target: trigger.target,
+        target: shown_address(&trigger.target),
         created_millis: trigger.created_ms,
         updated_millis: trigger.updated_ms,
         last_result: described.last_result,

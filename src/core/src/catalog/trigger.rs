@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table};
-use crate::delivery::{InvokeProtocol, LaneProgress, Settings};
+use crate::delivery::{InvokeProtocol, LaneProgress, Settings, shown_address};
 use crate::model::{
     TableName, format,
     id::{NodeId, TableId, TriggerId},
@@ -429,7 +429,7 @@ impl Catalog {
         let Some(source) = source.map(|table| table.id) else { return Err(Refusal::NoTable(table)) };
         let same = self.triggers.values().filter(|other| other.table == source);
         if let Some(other) = same.clone().find(|other| other.target == target && other.streams == streams) {
-            let function = function.unwrap_or(target);
+            let function = function.unwrap_or_else(|| shown_address(&target));
             return Err(Refusal::TriggerExists { table, stream_ms, function, id: other.id });
         }
         if same.count() >= TRIGGERS_PER_TABLE_MAX {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Filter, Headers, RecordFormat, pattern::PatternError};
+use super::{Filter, Headers, RecordFormat, pattern::PatternError, shown_address};
 use crate::model::TableName;
 
 /// Most records of a batch. Source: AWS Lambda API Reference, "CreateEventSourceMapping", also for the limits below.
@@ -232,7 +232,7 @@ pub fn check_target(url: &str) -> Result<(), SettingsError> {
 }
 
 fn check_url(what: &str, url: &str) -> Result<(), SettingsError> {
-    let wrong = |why: &str| Err(SettingsError::Invalid(format!("{what} {why}: {url}")));
+    let wrong = |why: &str| Err(SettingsError::Invalid(format!("{what} {why}: {}", shown_address(url))));
     if url.len() > TARGET_BYTES_MAX {
         return Err(SettingsError::Invalid(format!("{what} must have at most {TARGET_BYTES_MAX} bytes")));
     }
@@ -272,11 +272,12 @@ impl Destination {
     }
 }
 
+/// As clients see it: without the tokens in an address.
 impl std::fmt::Display for Destination {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Table(table) => write!(f, "table:{table}"),
-            Self::Url(url) => f.write_str(url),
+            Self::Url(url) => f.write_str(&shown_address(url)),
         }
     }
 }

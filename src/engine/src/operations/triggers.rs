@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use watertable_core::{
     access::ItemAccess,
     catalog::{Catalog, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble},
-    delivery::{Destination, Settings},
+    delivery::{Destination, Settings, has_hidden_parts, origin_of, shown_address},
     model::id::{NodeId, TriggerId},
     stream::{SequenceNumber, ShardId, StreamArn},
     tree::CollectTree,
@@ -55,10 +55,25 @@ fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Er
     caller.authorize_items(Verb::Put, table, None, &put)
 }
 
+/// Errors: `Invalid` if an address was copied from a description, which hides its tokens.
+fn check_complete(target: Option<&String>, settings: &Settings) -> Result<(), Error> {
+    let destination = match &settings.on_failure {
+        Some(Destination::Url(url)) => Some(url),
+        Some(Destination::Table(_)) | None => None,
+    };
+    match target.into_iter().chain(destination).find(|url| has_hidden_parts(url)) {
+        Some(url) => Err(Error::Invalid(format!(
+            "a part of this address is hidden: give the whole address, not {url}"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Creates a trigger.
 pub async fn start(caller: &Guarded, new: TriggerDefinition) -> Result<Trigger, Error> {
     caller.authorize_records(&new.table)?;
     authorize_destination(caller, &new.settings)?;
+    check_complete(Some(&new.target), &new.settings)?;
     let trigger = caller.feeds().create_trigger(new).await?;
     caller.set_audit_resource(format!("trigger/{}", trigger.id));
     Ok(trigger)
@@ -69,13 +84,22 @@ pub async fn change(
     caller: &Guarded,
     trigger: Trigger,
     target: Option<(String, Option<String>)>,
-    to: Settings,
+    mut to: Settings,
     are_headers_given: bool,
     enabled: Option<bool>,
 ) -> Result<Trigger, Error> {
     authorize_destination(caller, &to)?;
-    let is_moved =
-        target.as_ref().is_some_and(|(url, _)| !url.split('/').take(3).eq(trigger.target.split('/').take(3)));
+    // A client may send back the addresses as it was shown them.
+    let is_shown = |given: &str, present: &str| has_hidden_parts(given) && given == shown_address(present);
+    let target = target.filter(|(given, _)| !is_shown(given, &trigger.target));
+    if let (Some(Destination::Url(given)), Some(Destination::Url(present))) =
+        (&mut to.on_failure, &trigger.settings.on_failure)
+        && is_shown(given, present)
+    {
+        given.clone_from(present);
+    }
+    check_complete(target.as_ref().map(|(url, _)| url), &to)?;
+    let is_moved = target.as_ref().is_some_and(|(url, _)| origin_of(url) != origin_of(&trigger.target));
     // Who may change a trigger could otherwise have its secrets sent to a server of their own.
     if is_moved && !to.headers.is_empty() && !are_headers_given {
         return Err(Error::Invalid(

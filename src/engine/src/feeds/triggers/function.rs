@@ -15,7 +15,7 @@ use watertable_core::{
     catalog::{Table, Trigger},
     delivery::{
         Batch, CallFailure, CallLimit, Destination, DiscardReport, FailureCause, FunctionResponse,
-        InvokeProtocol, OUTAGE_MS_DEFAULT, ResponseContext, Settings, Verdict,
+        InvokeProtocol, OUTAGE_MS_DEFAULT, ResponseContext, Settings, Verdict, hide_secrets_of, origin_of,
     },
     model::id::TriggerId,
     stream::{ShardId, StreamArn},
@@ -157,9 +157,15 @@ impl Caller {
         let is_accepted = answer.as_ref().is_ok_and(|answer| (200..300).contains(&answer.status));
         let retry_after = answer.as_ref().ok().and_then(|answer| answer.retry_after(node.now_ms()));
         let mut verdict = match answer {
-            Ok(response) => {
+            Ok(mut response) => {
+                // An error page often repeats the address, and its beginning is shown to clients.
+                if !is_accepted {
+                    response.body =
+                        hide_secrets_of(&self.target, &String::from_utf8_lossy(&response.body)).into();
+                }
                 call.status = Some(response.status);
-                call.answer = FunctionCall::excerpt(&response.body, FunctionCall::ANSWER_BYTES_MAX);
+                let excerpt = FunctionCall::excerpt(&response.body, FunctionCall::ANSWER_BYTES_MAX);
+                call.answer = hide_secrets_of(&self.target, &excerpt);
                 let function_error = response.headers.get(FUNCTION_ERROR).and_then(|kind| kind.to_str().ok());
                 let function_error = function_error.map(str::to_owned);
                 let has_error_type = response.headers.contains_key(ERROR_TYPE);
@@ -258,8 +264,8 @@ impl Caller {
         let headers = self.headers(node, &document);
         match node.http().post(url, &headers, document, DESTINATION_TIMEOUT).await {
             Ok(response) if (200..300).contains(&response.status) => Ok(()),
-            Ok(response) => Err(format!("{url} answered {}", response.status)),
-            Err(error) => Err(format!("{url} {error}")),
+            Ok(response) => Err(format!("{} answered {}", origin_of(url), response.status)),
+            Err(error) => Err(format!("{} {error}", origin_of(url))),
         }
     }
 }

@@ -30,7 +30,7 @@ use watertable_core::{
     },
     delivery::{
         Batch, CallFailure, DiscardReason, DiscardReport, Lane, LaneAction, LaneProgress, LaneSettings,
-        ShortLived, Verdict,
+        ShortLived, Verdict, shown_address,
     },
     model::{format, id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
@@ -488,7 +488,7 @@ impl Delivery {
                     failure: failure.as_ref(),
                     shard: caller.shard,
                     stream: &caller.stream,
-                    target: &caller.target,
+                    target: &shown_address(&caller.target),
                     request_id: &request_id,
                     now_ms: feeds.node.now_ms(),
                 };
