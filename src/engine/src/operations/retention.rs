@@ -17,6 +17,9 @@ const RETENTION_MS_MIN: u64 = 1000;
 /// What needs the archive, for errors.
 const FEATURE: &str = "streams with a long retention";
 
+/// What stands for a trigger that the caller may not see.
+const HIDDEN: &str = "(hidden)";
+
 /// What a new retention does to the records that there are.
 pub struct RetentionChange {
     /// The retention before, ms.
@@ -28,7 +31,7 @@ pub struct RetentionChange {
     pub trims: Option<(u64, u64)>,
     /// The consumers that have not acknowledged all of these.
     pub consumers: Vec<String>,
-    /// The ids of the triggers that have not delivered all of them.
+    /// The ids of the triggers that have not delivered all of them. An id that the caller may not see is [`HIDDEN`].
     pub triggers: Vec<String>,
     /// False if some shards did not respond in time: there may be more.
     pub is_complete: bool,
@@ -110,8 +113,11 @@ impl RetentionChange {
         let kept =
             Streams::Since(0).shards(table).map(|shard| Lag::measure(caller.node(), table, shard, None));
         let name = table.name.as_str();
-        let (kept, consumers, triggers) =
-            futures::join!(join_all(kept), consumers::list(caller, name), triggers::list(caller, name));
+        let (kept, consumers, triggers) = futures::join!(
+            join_all(kept),
+            consumers::list(caller, name),
+            triggers::of_table(caller, table.id)
+        );
         let oldest_ms = self.oldest_ms(kept);
         if oldest_ms <= retention_ms {
             return Ok(());
@@ -125,9 +131,14 @@ impl RetentionChange {
                 self.consumers.push(consumer.name);
             }
         }
-        for described in triggers? {
+        for described in triggers {
             if self.oldest_ms(described.shards.iter().map(|shard| shard.lag)) > retention_ms {
-                self.triggers.push(described.trigger.id.to_string());
+                let is_visible = triggers::authorize_source(caller, &described.trigger).is_ok();
+                self.triggers.push(if is_visible {
+                    described.trigger.id.to_string()
+                } else {
+                    HIDDEN.to_owned()
+                });
             }
         }
         Ok(())

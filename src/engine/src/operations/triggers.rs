@@ -8,7 +8,7 @@ use watertable_core::{
     access::ItemAccess,
     catalog::{Catalog, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble},
     delivery::{Destination, Settings, has_hidden_parts, origin_of, shown_address},
-    model::id::{NodeId, TriggerId},
+    model::id::{NodeId, TableId, TriggerId},
     stream::{SequenceNumber, ShardId, StreamArn},
     tree::CollectTree,
 };
@@ -301,6 +301,15 @@ pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<TriggerDescriptio
         .collect();
     triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
     Ok(join_all(triggers.into_iter().map(|trigger| describe_listed(caller, trigger))).await)
+}
+
+/// All triggers of a table, whatever the caller may see. For checks of safety, which must not depend on rights.
+pub(super) async fn of_table(caller: &Guarded, table: TableId) -> Vec<TriggerDescription> {
+    let catalog = caller.node().catalog();
+    let mut triggers: Vec<&Trigger> =
+        catalog.triggers.values().filter(|trigger| trigger.table == table).collect();
+    triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
+    join_all(triggers.into_iter().map(|trigger| describe_listed(caller, trigger))).await
 }
 
 pub async fn delete(caller: &Guarded, text: &str) -> Result<(), Error> {
