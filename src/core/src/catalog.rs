@@ -74,6 +74,6 @@ pub use stored::Writes;
 pub use stream::{Shard, ShardSpan, Stream, StreamStatus};
 pub use timeline::Fork;
 pub use trigger::{
-    Claim, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition, Trigger,
-    TriggerCommand, Trouble,
+    Claim, NAME_TAG, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition,
+    Trigger, TriggerCommand, Trouble,
 };

@@ -125,7 +125,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
     let trigger = described.trigger;
     v1::Trigger {
         trigger_id: trigger.id.to_string(),
-        name: trigger.tags.get(triggers::NAME_TAG).cloned().unwrap_or_default(),
+        name: trigger.name().unwrap_or_default().to_owned(),
         table_name: described.table_name,
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,

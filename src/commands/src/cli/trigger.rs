@@ -116,9 +116,9 @@ pub(super) enum Command {
     },
     /// Delete a trigger with its settings and its position, without asking for confirmation.
     ///
-    /// The function is no longer called. The table, its stream and the `--on-failure` table are kept, but the trigger's
-    /// failed records can no longer be redriven. This cannot be undone: a new trigger starts at its own --from. To stop
-    /// deliveries and keep the position, use `trigger pause`.
+    /// The function is no longer called. The table, its stream and the `--on-failure` table are kept. A new trigger of the
+    /// same table, with the same name or the same function, can redrive the failed records. The deletion cannot be undone: a
+    /// new trigger starts at its own --from. To stop deliveries and keep the position, use `trigger pause`.
     #[command(after_help = "Example:\n  watertable trigger delete mailer")]
     Delete(Chosen),
     /// Send the changes of a table to a local program, to develop a function.
@@ -242,7 +242,15 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
         Command::Test(Chosen { id }) => test(global.output, &id, client.test_trigger(&id).await?),
         Command::Logs { chosen: Chosen { id }, follow } => logs(global.output, &client, &id, follow).await,
         Command::Delete(Chosen { id }) => {
+            let has_failures =
+                client.list_failures(&id, 1, None).await.is_ok_and(|(failed, _)| !failed.is_empty());
             client.delete_trigger(&id).await?;
+            if has_failures {
+                eprintln!(
+                    "warning: failed records of the trigger stay in its failure table. To redrive them, create a trigger with \
+                     the same name or function, and the same --on-failure"
+                );
+            }
             global.output.print(json!({ "triggerId": id, "deleted": true }), &format!("{id} is deleted"))
         }
         Command::Dev(arguments) => dev::run(&client, arguments).await,

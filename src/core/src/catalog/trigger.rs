@@ -21,6 +21,9 @@ use crate::tree::CollectTree;
 /// Most triggers of one table. Our limit: each reads the table's streams by itself.
 pub(crate) const TRIGGERS_PER_TABLE_MAX: usize = 20;
 
+/// The tag that holds the name of a trigger, as is the custom at AWS.
+pub const NAME_TAG: &str = "Name";
+
 /// A trigger: a function that is fed by the streams of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trigger {
@@ -260,6 +263,11 @@ impl Trigger {
         Some(Claim { settings, target, revision: self.revision, progress: self.shards.get(&shard)?.clone() })
     }
 
+    /// Its name, if it has one.
+    pub fn name(&self) -> Option<&str> {
+        self.tags.get(NAME_TAG).map(String::as_str)
+    }
+
     /// Whether the rules for webhooks hold for it. An event source mapping, which reads only one stream, has Lambda's rules.
     pub fn is_webhook(&self) -> bool {
         matches!(self.streams, Streams::Since(_))
@@ -349,6 +357,11 @@ impl ShardProgress {
 }
 
 impl Catalog {
+    /// Whether the table of a trigger is deleted. A new table of the same name does not feed the trigger.
+    pub fn has_lost_table(&self, trigger: &Trigger) -> bool {
+        self.tables.get(&trigger.table).is_none_or(|table| table.deleted_ms.is_some())
+    }
+
     pub(super) fn change_trigger(&mut self, command: TriggerCommand) -> Result<Outcome, Refusal> {
         match command {
             TriggerCommand::Create(new) => self.create_trigger(*new),

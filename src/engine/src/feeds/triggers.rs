@@ -323,7 +323,7 @@ impl Feeds {
         limit: usize,
     ) -> Result<(Vec<FailedRecord>, bool), Error> {
         let trigger = self.trigger(id).await?;
-        failures::list(&self.node, failures_table(&trigger)?, id, after, limit).await
+        failures::list(&self.node, failures_table(&trigger)?, &trigger, after, limit).await
     }
 
     /// Calls a trigger's function again with given-up records, and deletes those that it accepts from the failure
@@ -336,7 +336,7 @@ impl Feeds {
     ) -> Result<RedriveResult, Error> {
         let trigger = self.trigger(id).await?;
         let table = failures_table(&trigger)?;
-        let (failed, more) = failures::list(&self.node, table, id, after, limit).await?;
+        let (failed, more) = failures::list(&self.node, table, &trigger, after, limit).await?;
         let mut redriven = RedriveResult::default();
         if more {
             redriven.last = failed.last().map(|last| last.failure_id.clone());
@@ -367,7 +367,7 @@ impl Feeds {
                 }
             };
             rest = later;
-            failures::delete(&self.node, table, id, accepted).await?;
+            failures::delete(&self.node, table, accepted).await?;
             redriven.delivered += accepted.len();
             redriven.failed += batch.len() - accepted.len();
         }

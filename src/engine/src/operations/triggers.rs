@@ -6,7 +6,9 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{Catalog, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble},
+    catalog::{
+        Catalog, NAME_TAG, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble,
+    },
     delivery::{Destination, Settings, has_hidden_parts, origin_of, shown_address},
     model::id::{NodeId, TableId, TriggerId},
     stream::{SequenceNumber, ShardId, StreamArn},
@@ -21,8 +23,6 @@ use crate::{
     telemetry::FunctionCall,
 };
 
-/// The tag that holds the name of a trigger, as is the custom at AWS.
-pub const NAME_TAG: &str = "Name";
 const NAME_LEN_MAX: usize = 64;
 /// Records in a page of failures: by default, and at most.
 const FAILURES_DEFAULT: u32 = 100;
@@ -253,13 +253,26 @@ pub async fn calls(caller: &Guarded, text: &str) -> Result<Vec<FunctionCall>, Er
 }
 
 pub async fn create(caller: &Guarded, new: TriggerDefinition) -> Result<TriggerDescription, Error> {
+    let mut namesakes = Vec::new();
     if let Some(name) = new.tags.get(NAME_TAG) {
         caller.node().catch_up().await?;
-        if caller.node().catalog().triggers.values().any(|other| other.tags.get(NAME_TAG) == Some(name)) {
-            return Err(Error::Invalid(format!("there is a trigger named {name} already")));
+        let catalog = caller.node().catalog();
+        for other in catalog.triggers.values().filter(|other| other.name() == Some(name)) {
+            // A trigger whose table is deleted gives its name to its successor, which reads a table of the same name.
+            let is_same_table = source(&catalog, other).is_some_and(|stream| stream.table == new.table);
+            if !(is_same_table && catalog.has_lost_table(other)) {
+                return Err(Error::Invalid(format!("there is a trigger named {name} already")));
+            }
+            namesakes.push(other.id);
         }
     }
     let trigger = start(caller, new).await?;
+    for id in namesakes {
+        // The new trigger exists by now, so the call has succeeded even if the old one keeps the name.
+        if let Err(error) = caller.feeds().tag_trigger(id, [(NAME_TAG.to_owned(), None)].into()).await {
+            tracing::warn!(%error, trigger = %id, "could not take the name from a trigger whose table is deleted");
+        }
+    }
     Ok(describe(caller, trigger).await)
 }
 

@@ -2,18 +2,20 @@
 //!
 //! A failure table is an ordinary table with a fixed key: `TriggerId` (S), and `FailureId` (S), which sorts by when the
 //! record was written. A record given up a second time, after a failover, overwrites the same items.
+//!
+//! A trigger that is deleted and made again has a new id. It [inherits](owners) the records of the former one.
 
 use std::ops::Bound;
 
 use watertable_core::{
-    catalog::{Catalog, Table},
-    delivery::DiscardReport,
+    catalog::{Catalog, Table, Trigger},
+    delivery::{DiscardReport, shown_address},
     expression::ast::{KeyCondition, SortCondition},
     model::{
-        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, Number, TableName, Writer,
-        codec, id::TriggerId, limits::PAGE_BYTES_MAX,
+        AttributeName, AttributeValue, HashRange, Item, KeyAttribute, KeySchema, KeyType, Number, TableName,
+        Writer, codec, id::TriggerId, limits::PAGE_BYTES_MAX,
     },
-    partition::{PageLimits, Select, Write, WriteAction, query_range, stored_key},
+    partition::{KeyRange, PageLimits, Select, Write, WriteAction, query_range, stored_key, table_range},
     stream::{SequenceNumber, label_of},
 };
 
@@ -30,6 +32,8 @@ pub const SORT_KEY: &str = "FailureId";
 const PART_BYTES: usize = 300 * 1024;
 /// Most writes in flight at once.
 const WRITES_MAX: usize = 256;
+/// Among how many triggers with records in one failure table a trigger looks for its predecessors.
+const OWNERS_MAX: usize = 1000;
 
 /// Checks that a table exists and has the key of a failure table.
 pub(crate) fn check(catalog: &Catalog, name: &TableName) -> Result<(), Error> {
@@ -57,6 +61,7 @@ pub(crate) async fn store(
     node: &Node,
     name: &TableName,
     id: TriggerId,
+    trigger_name: Option<&str>,
     given_up: &DiscardReport<'_>,
 ) -> Result<(), Error> {
     let (catalog, table) = node.table(name).await?;
@@ -65,7 +70,7 @@ pub(crate) async fn store(
         return check(&catalog, name);
     }
     let put = |item: &Item| write(table, item, WriteAction::Put { item: codec::encoded(item) });
-    let writes: Result<Vec<_>, Error> = items(id, given_up).iter().map(put).collect();
+    let writes: Result<Vec<_>, Error> = items(id, trigger_name, given_up).iter().map(put).collect();
     write_all(node, writes?).await
 }
 
@@ -106,6 +111,12 @@ pub struct FailedRecord {
     pub failed_at: String,
     /// The record as the function got it: JSON.
     pub record: String,
+    /// The partition key of its items: the id of the trigger that gave it up.
+    owner: String,
+    /// The name of that trigger, if it had one. Versions before 0.5 did not store it.
+    trigger_name: Option<String>,
+    /// The address of that trigger's function.
+    target: String,
     /// How many items it is stored in.
     parts: usize,
 }
@@ -129,8 +140,25 @@ impl FailedRecord {
             error: text("Error").unwrap_or_default(),
             failed_at: text("FailedAt").unwrap_or_default(),
             record: text("Record")?,
+            owner: text(PARTITION_KEY).unwrap_or_default(),
+            trigger_name: text("TriggerName"),
+            target: text("Target").unwrap_or_default(),
             parts: 1,
         })
+    }
+
+    /// The name of the table whose change it is.
+    fn table(&self) -> Option<String> {
+        let event: serde_json::Value = serde_json::from_str(&self.record).ok()?;
+        let of_arn = || event["eventSourceARN"].as_str()?.split('/').nth(1);
+        event["table"].as_str().or_else(of_arn).map(str::to_owned)
+    }
+
+    /// Whether a trigger of this table, with this name and this function, continues the one that gave it up.
+    fn is_continued_by(&self, table: &str, name: Option<&str>, target: &str) -> bool {
+        let has_same_name = name.is_some() && self.trigger_name.as_deref() == name;
+        let has_same_target = self.target == target || self.target == shown_address(target);
+        (has_same_name || has_same_target) && self.table().as_deref() == Some(table)
     }
 
     /// Appends the part of the record that another item holds, if that is its next one.
@@ -144,9 +172,14 @@ impl FailedRecord {
         }
     }
 
-    /// The `FailureId` of each of its items.
-    fn ids(&self) -> impl Iterator<Item = String> + '_ {
-        (0..self.parts).map(|index| part_id(&self.failure_id, index))
+    /// The key of each of its items.
+    fn keys(&self) -> impl Iterator<Item = Item> + '_ {
+        (0..self.parts).map(|index| {
+            item(vec![
+                (PARTITION_KEY, AttributeValue::S(self.owner.clone())),
+                (SORT_KEY, AttributeValue::S(part_id(&self.failure_id, index))),
+            ])
+        })
     }
 }
 
@@ -154,36 +187,104 @@ fn part_id(failure_id: &str, index: usize) -> String {
     if index == 0 { failure_id.to_owned() } else { format!("{failure_id}#{index:02}") }
 }
 
-/// Lists a trigger's stored records after an id, oldest first, and says whether there are more. Skips items that hold
-/// no record.
+/// Lists a trigger's stored records after an id, oldest first, and says whether there are more.
 pub(crate) async fn list(
     node: &Node,
     name: &TableName,
-    id: TriggerId,
+    trigger: &Trigger,
     after: Option<&str>,
     limit: usize,
 ) -> Result<(Vec<FailedRecord>, bool), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
     check(&catalog, name)?;
+    let mut records = Vec::new();
+    let mut has_more = false;
+    for owner in owners(node, &catalog, table, trigger).await? {
+        let (found, more) = list_of(node, table, &owner, after, limit).await?;
+        records.extend(found);
+        records.sort_by(|one, other| one.failure_id.cmp(&other.failure_id));
+        has_more |= more || records.len() > limit;
+        records.truncate(limit);
+    }
+    Ok((records, has_more))
+}
+
+/// The partition keys of a trigger's records: its own id, and the ids of the triggers that it continues. Such a trigger is
+/// deleted or has lost its table. It read a table of the same name, and had the same name or the same function.
+async fn owners(
+    node: &Node,
+    catalog: &Catalog,
+    failures: &Table,
+    trigger: &Trigger,
+) -> Result<Vec<String>, Error> {
+    let mut owners = vec![trigger.id.to_string()];
+    let Some(source) = catalog.tables.get(&trigger.table) else { return Ok(owners) };
+    let is_in_use = |owner: &str| {
+        let other = TriggerId::parse(owner).and_then(|id| catalog.triggers.get(&id));
+        other.is_some_and(|other| other.id == trigger.id || !catalog.has_lost_table(other))
+    };
+    for owner in partition_keys(node, failures).await? {
+        if is_in_use(&owner) {
+            continue;
+        }
+        let (first, _) = list_of(node, failures, &owner, None, 1).await?;
+        let is_continued = |failed: &FailedRecord| {
+            failed.is_continued_by(source.name.as_str(), trigger.name(), &trigger.target)
+        };
+        if first.iter().any(is_continued) {
+            owners.push(owner);
+        }
+    }
+    Ok(owners)
+}
+
+/// The partition keys of a failure table, up to [`OWNERS_MAX`]. Reads one item of each.
+async fn partition_keys(node: &Node, table: &Table) -> Result<Vec<String>, Error> {
+    let (first, end) = table_range(table.id, HashRange::FULL);
+    let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+    let mut start = Bound::Included(first);
+    let mut keys = Vec::new();
+    while keys.len() < OWNERS_MAX {
+        let page = node.read(page_request((start, end.clone()), 1)).await?;
+        let Some(item) = page.items.first() else { break };
+        let Some(AttributeValue::S(key)) = decode(item)?.get(PARTITION_KEY).cloned() else { break };
+        let condition = KeyCondition { partition: AttributeValue::S(key.clone()), sort: None };
+        keys.push(key);
+        let (_, Bound::Excluded(after_key)) = query_range(table.id, &table.key_schema, &condition)? else {
+            break;
+        };
+        start = Bound::Included(after_key);
+    }
+    Ok(keys)
+}
+
+fn page_request(range: KeyRange, items_max: usize) -> ItemPageRequest {
+    let limits = PageLimits { items_max, bytes_max: PAGE_BYTES_MAX };
+    ItemPageRequest { range, reverse: false, limits, select: Select::default(), consistent: true }
+}
+
+fn decode(stored: &[u8]) -> Result<Item, Error> {
+    codec::decode_item(stored).map_err(|error| Error::internal("a stored item does not decode", &error))
+}
+
+/// Like [`list`], for the records with one partition key. Skips items that hold no record.
+async fn list_of(
+    node: &Node,
+    table: &Table,
+    owner: &str,
+    after: Option<&str>,
+    limit: usize,
+) -> Result<(Vec<FailedRecord>, bool), Error> {
     // "$" sorts after "#", so this also skips the further items of a longer record.
     let sort = after.map(|after| SortCondition::Greater(AttributeValue::S(format!("{after}$"))));
-    let condition = KeyCondition { partition: AttributeValue::S(id.to_string()), sort };
+    let condition = KeyCondition { partition: AttributeValue::S(owner.to_owned()), sort };
     let mut range = query_range(table.id, &table.key_schema, &condition)?;
     let mut records: Vec<FailedRecord> = Vec::new();
     loop {
-        let limits = PageLimits { items_max: limit + 1, bytes_max: PAGE_BYTES_MAX };
-        let read = ItemPageRequest {
-            range: range.clone(),
-            reverse: false,
-            limits,
-            select: Select::default(),
-            consistent: true,
-        };
-        let page = node.read(read).await?;
+        let page = node.read(page_request(range.clone(), limit + 1)).await?;
         for stored in &page.items {
-            let item = codec::decode_item(stored);
-            let item = item.map_err(|error| Error::internal("a stored item does not decode", &error))?;
+            let item = decode(stored)?;
             match FailedRecord::read(&item) {
                 Some(failed) => records.push(failed),
                 None => records.iter_mut().last().into_iter().for_each(|failed| failed.add(&item)),
@@ -199,26 +300,15 @@ pub(crate) async fn list(
 }
 
 /// Deletes stored records that have been delivered after all.
-pub(crate) async fn delete(
-    node: &Node,
-    name: &TableName,
-    id: TriggerId,
-    failed: &[FailedRecord],
-) -> Result<(), Error> {
+pub(crate) async fn delete(node: &Node, name: &TableName, failed: &[FailedRecord]) -> Result<(), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
-    let key = |failure_id: String| {
-        item(vec![
-            (PARTITION_KEY, AttributeValue::S(id.to_string())),
-            (SORT_KEY, AttributeValue::S(failure_id)),
-        ])
-    };
-    let keys = failed.iter().flat_map(FailedRecord::ids).map(key);
+    let keys = failed.iter().flat_map(FailedRecord::keys);
     let writes: Result<Vec<_>, Error> = keys.map(|key| write(table, &key, WriteAction::Delete)).collect();
     write_all(node, writes?).await
 }
 
-fn items(id: TriggerId, given_up: &DiscardReport<'_>) -> Vec<Item> {
+fn items(id: TriggerId, trigger_name: Option<&str>, given_up: &DiscardReport<'_>) -> Vec<Item> {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let mut items = Vec::with_capacity(given_up.batch.records.len());
     for parcel in &given_up.batch.records {
@@ -241,6 +331,7 @@ fn items(id: TriggerId, given_up: &DiscardReport<'_>) -> Vec<Item> {
                     ("ShardId", text(&given_up.shard.to_string())),
                     ("Target", text(given_up.target)),
                 ]);
+                pairs.extend(trigger_name.map(|name| ("TriggerName", text(name))));
             }
             items.push(item(pairs));
         }
@@ -287,6 +378,27 @@ mod tests {
         failed.add(&part("1-shard-8#01", "of another, whose first part is missing"));
         failed.add(&part("1-shard-7#02", "c"));
         assert_eq!((failed.record.as_str(), failed.parts), ("abc", 3));
+    }
+
+    #[test]
+    fn a_record_goes_to_a_trigger_of_its_table_with_the_same_name_or_function() {
+        let text = |text: &str| AttributeValue::S(text.to_owned());
+        for record in
+            [r#"{"table":"users"}"#, r#"{"eventSourceARN":"arn:aws:dynamodb:r:0:table/users/stream/1"}"#]
+        {
+            let failed = FailedRecord::read(&item(vec![
+                (SORT_KEY, text("1-shard-7")),
+                ("ShardId", text("shard")),
+                ("Record", text(record)),
+                ("TriggerName", text("verify")),
+                ("Target", text(&shown_address("http://old/?code=secret"))),
+            ]));
+            let failed = failed.expect("a record");
+            assert!(failed.is_continued_by("users", Some("verify"), "http://new/"));
+            assert!(failed.is_continued_by("users", None, "http://old/?code=secret"));
+            assert!(!failed.is_continued_by("users", Some("mailer"), "http://new/"));
+            assert!(!failed.is_continued_by("orders", Some("verify"), "http://old/?code=secret"));
+        }
     }
 
     #[test]

@@ -50,6 +50,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub id: TriggerId,
+    name: Option<String>,
     pub target: String,
     pub protocol: InvokeProtocol,
     pub settings: Settings,
@@ -79,6 +80,7 @@ impl Caller {
         let identity = client_identity(&trigger.settings)?;
         Ok(Self {
             id: trigger.id,
+            name: trigger.name().map(str::to_owned),
             target: trigger.target.clone(),
             protocol,
             settings: trigger.settings.clone(),
@@ -248,7 +250,7 @@ impl Caller {
             None => Ok(()),
             Some(Destination::Url(url)) => self.notify(node, url, given_up.document()).await,
             Some(Destination::Table(table)) => {
-                let stored = failures::store(node, table, self.id, given_up).await;
+                let stored = failures::store(node, table, self.id, self.name.as_deref(), given_up).await;
                 stored.map_err(|error| match node.is_encrypted() {
                     true => format!(
                         "the failure table: {}",
