@@ -128,6 +128,20 @@ groups:
         annotations:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is about to lose records"
           description: "Records are kept for 24 hours, unless the table says otherwise."
+      - alert: WatertableTriggerFailing
+        expr: max by (trigger, table) (watertable_trigger_failing_seconds) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the function of trigger {{ $labels.trigger }} of {{ $labels.table }} keeps failing"
+          description: "`watertable trigger logs {{ $labels.trigger }}` says what the function answers."
+      - alert: WatertableTriggerOrphaned
+        expr: max by (trigger, table) (watertable_trigger_orphaned) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "trigger {{ $labels.trigger }} gets no changes: its table {{ $labels.table }} is deleted"
+          description: "A new table of that name does not feed it. Create the trigger again, or delete it."
       - alert: WatertableConsumerAtRisk
         expr: max by (consumer, table) (watertable_consumer_lag_milliseconds) > 12 * 60 * 60 * 1000
         labels: { severity: critical }

@@ -50,7 +50,7 @@ use watertable_core::{catalog::ConsumerKey, model::id::TriggerId};
 
 use crate::{
     node::{Error, Node},
-    telemetry::duration_gauge,
+    telemetry::{duration_gauge, gauge},
 };
 
 /// A node with its feeds. Cheap to clone.
@@ -106,6 +106,18 @@ impl Feeds {
             "trigger_lag",
             "Age of the oldest record that a trigger has not delivered, of the shards delivered here, or of all if it is paused.",
             &self.trigger_lags(),
+        );
+        gauge(
+            &mut out,
+            "trigger_failing_seconds",
+            "For how long a trigger's function has failed without a success, in the shards delivered here.",
+            &self.failing_triggers(),
+        );
+        gauge(
+            &mut out,
+            "trigger_orphaned",
+            "Whether a trigger's table is deleted, so that it gets no new changes. Only on the catalog's leader.",
+            &self.orphaned_triggers(),
         );
         duration_gauge(
             &mut out,

@@ -127,6 +127,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         trigger_id: trigger.id.to_string(),
         name: trigger.name().unwrap_or_default().to_owned(),
         table_name: described.table_name,
+        table_deleted: described.is_table_deleted,
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,
         settings: Some(settings_out(&trigger.settings, &trigger.target)),

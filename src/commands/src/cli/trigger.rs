@@ -385,6 +385,7 @@ fn to_json(trigger: &Trigger) -> Value {
         "triggerId": trigger.trigger_id,
         "name": trigger.name,
         "tableName": trigger.table_name,
+        "tableDeleted": trigger.table_deleted,
         "streamArn": trigger.stream_arn,
         "target": trigger.target,
         "enabled": trigger.enabled,

@@ -21,6 +21,9 @@ use crate::tree::CollectTree;
 /// Most triggers of one table. Our limit: each reads the table's streams by itself.
 pub(crate) const TRIGGERS_PER_TABLE_MAX: usize = 20;
 
+/// For how long after its last failure a function counts as failing, if no record waits for it.
+const RECENT_FAILURE_MS: u64 = 120_000;
+
 /// The tag that holds the name of a trigger, as is the custom at AWS.
 pub const NAME_TAG: &str = "Name";
 
@@ -103,12 +106,21 @@ pub struct Trouble {
     pub error: String,
     /// When it occurred, ms since 1970.
     pub at_ms: u64,
+    /// Since when there have been problems without a delivery between them, ms since 1970; absent: since `at_ms`. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
 }
 
 impl Trouble {
     /// A problem other than a failed call.
     pub fn new(error: String, at_ms: u64) -> Self {
-        Self { attempts: 0, is_over: false, error, at_ms }
+        Self { attempts: 0, is_over: false, error, at_ms, since_ms: None }
+    }
+
+    /// This problem as the next one after `last`.
+    pub fn following(self, last: Option<&Self>) -> Self {
+        let since_ms = last.filter(|last| !last.is_over).map(|last| last.since_ms.unwrap_or(last.at_ms));
+        Self { since_ms, ..self }
     }
 }
 
@@ -343,6 +355,14 @@ impl ShardProgress {
     /// Takes over newer progress from a delivery, which does not know when redriven records were delivered.
     pub fn update(&mut self, newer: Self) {
         *self = Self { delivered_ms: self.delivered_ms.max(newer.delivered_ms), ..newer };
+    }
+
+    /// For how long the function has kept failing in the shard, ms; 0: it does not fail now.
+    pub fn failing_ms(&self, now_ms: u64) -> u64 {
+        let Some(trouble) = self.trouble.as_ref().filter(|trouble| !trouble.is_over) else { return 0 };
+        // A function whose records are given up at once has none that wait.
+        let is_current = self.oldest_ms.is_some() || now_ms.saturating_sub(trouble.at_ms) < RECENT_FAILURE_MS;
+        if is_current { now_ms.saturating_sub(trouble.since_ms.unwrap_or(trouble.at_ms)) } else { 0 }
     }
 
     /// How often the shard was rewound.

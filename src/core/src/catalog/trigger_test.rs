@@ -341,3 +341,20 @@ fn tags_are_set_and_removed_one_by_one() {
         "one too many"
     );
 }
+
+#[test]
+fn a_function_fails_from_its_first_failure_after_a_delivery() {
+    let first = Trouble::new("no".to_owned(), 1000);
+    let second = Trouble::new("no".to_owned(), 5000).following(Some(&first));
+    let third = Trouble::new("no".to_owned(), 9000).following(Some(&second));
+    let failing_ms = |trouble: &Trouble, oldest_ms, now_ms| {
+        ShardProgress { trouble: Some(trouble.clone()), oldest_ms, ..ShardProgress::default() }
+            .failing_ms(now_ms)
+    };
+    assert_eq!(failing_ms(&third, Some(1), 1_000_000), 999_000);
+    assert_eq!(failing_ms(&third, None, 10_000), 9000);
+    assert_eq!(failing_ms(&third, None, 1_000_000), 0, "its last record was given up long ago");
+    let over = Trouble { is_over: true, ..third };
+    assert_eq!(failing_ms(&over, Some(1), 10_000), 0);
+    assert_eq!(failing_ms(&Trouble::new("no".to_owned(), 9500).following(Some(&over)), Some(1), 10_000), 500);
+}

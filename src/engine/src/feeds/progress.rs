@@ -87,17 +87,22 @@ pub(super) fn decode_position<T: DeserializeOwned>(checkpoint: &Checkpoint) -> O
 pub(super) struct Progress {
     waiting: Mutex<BTreeMap<GroupId, Reports>>,
     reported: Notify,
-    /// For each delivery running here, when its oldest record read but not delivered was written, ms since 1970.
-    oldest_ms: Mutex<BTreeMap<(TriggerId, ShardKey), Option<u64>>>,
+    /// The progress of each delivery that runs here.
+    deliveries: Mutex<BTreeMap<(TriggerId, ShardKey), ShardProgress>>,
 }
 
 /// The reports of one partition that are to be stored.
 type Reports = BTreeMap<ReaderId, ConsumerProgress>;
 
 impl Progress {
-    /// For each delivery running here, when its oldest record read but not delivered was written, ms since 1970.
-    pub(crate) fn oldest_ms(&self) -> BTreeMap<(TriggerId, ShardKey), Option<u64>> {
-        lock(&self.oldest_ms).clone()
+    /// For each trigger that is delivered here, the largest `measure` of its shards.
+    pub(crate) fn largest(&self, measure: impl Fn(&ShardProgress) -> u64) -> BTreeMap<TriggerId, u64> {
+        let mut largest: BTreeMap<TriggerId, u64> = BTreeMap::new();
+        for ((id, _), progress) in lock(&self.deliveries).iter() {
+            let value = largest.entry(*id).or_default();
+            *value = measure(progress).max(*value);
+        }
+        largest
     }
 
     /// Queues a report on a consumer, to be stored soon.
@@ -160,12 +165,12 @@ pub(super) async fn run(feeds: Feeds) {
 impl Feeds {
     /// Publishes how far a delivery on this node is; `None`: it has ended.
     pub(super) fn publish_delivery(&self, id: TriggerId, shard: ShardKey, progress: Option<&ShardProgress>) {
-        let mut oldest_ms = lock(&self.state.progress.oldest_ms);
+        let mut deliveries = lock(&self.state.progress.deliveries);
         match progress {
-            Some(progress) => oldest_ms.insert((id, shard), progress.oldest_ms),
-            None => oldest_ms.remove(&(id, shard)),
+            Some(progress) => deliveries.insert((id, shard), progress.clone()),
+            None => deliveries.remove(&(id, shard)),
         };
-        drop(oldest_ms);
+        drop(deliveries);
         let checkpoint = progress.map(|progress| encode_checkpoint(progress.epoch, progress));
         self.node.set_served_checkpoint(
             shard.group,

@@ -114,6 +114,7 @@ pub async fn change(
 pub struct TriggerDescription {
     pub trigger: Trigger,
     pub table_name: String,
+    pub is_table_deleted: bool,
     /// The stream that feeds it, if it is only this one.
     pub only: Option<StreamArn>,
     pub last_result: String,
@@ -135,13 +136,12 @@ pub struct TriggerShardDescription {
 
 /// The latest result of a trigger, in Lambda's words.
 pub(crate) fn last_result(catalog: &Catalog, trigger: &Trigger) -> String {
-    let table = catalog.tables.get(&trigger.table);
     match trigger.trouble() {
         Some(trouble) => format!("PROBLEM: {}", trouble.error),
         None if trigger.lost_ms.is_some() && trigger.lost_ms >= trigger.delivered_ms() => {
             format!("PROBLEM: {LOST}")
         }
-        None if table.is_none_or(|table| table.deleted_ms.is_some()) => {
+        None if catalog.has_lost_table(trigger) => {
             "PROBLEM: the table is deleted, so there are no new records".to_owned()
         }
         None if trigger.delivered_ms().is_some() => "OK".to_owned(),
@@ -199,6 +199,7 @@ async fn describe_as_known(caller: &Guarded, trigger: Trigger, is_outdated: bool
     let has_gap = shards.iter().any(|shard| shard.lag.has_gap);
     TriggerDescription {
         table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),
+        is_table_deleted: catalog.has_lost_table(&trigger),
         only: arn.filter(|_| is_only),
         last_result: if has_gap { result_with_gap(&trigger) } else { last_result(&catalog, &trigger) },
         has_failures: has_failures(caller, &trigger).await,

@@ -39,12 +39,27 @@ async fn of_triggers(client: &Client, now_ms: u64) -> Result<Vec<Finding>, Error
     let dead_letters: Vec<_> = dead_letters.collect().await;
     let states = stream::iter(&triggers).map(|trigger| async move {
         match of_trigger(trigger, now_ms) {
-            None => of_its_stream(client, trigger).await,
+            None if !trigger.table_deleted => of_its_stream(client, trigger).await,
             found => found,
         }
     });
     let states: Vec<_> = states.buffered(AT_ONCE).collect().await;
-    Ok(states.into_iter().chain(dead_letters).flatten().collect())
+    let orphans = triggers.iter().map(orphaned);
+    Ok(orphans.chain(states).chain(dead_letters).flatten().collect())
+}
+
+/// A trigger whose table is deleted.
+fn orphaned(trigger: &Trigger) -> Option<Finding> {
+    let (name, table) = (name_of(trigger), &trigger.table_name);
+    trigger.table_deleted.then(|| {
+        warning(
+            format!("Trigger {name} gets no changes: its table {table} was deleted, and a new table of that name does not feed it."),
+            format!(
+                "Create the trigger again, or restore the table with --with-triggers. `watertable trigger delete {name}` \
+                 ends this warning."
+            ),
+        )
+    })
 }
 
 async fn of_its_stream(client: &Client, trigger: &Trigger) -> Option<Finding> {
@@ -77,17 +92,19 @@ fn of_trigger(trigger: &Trigger, now_ms: u64) -> Option<Finding> {
     let has_lost =
         shards().any(|it| it.gap) || trigger.lost_millis.is_some_and(|at| now_ms < at + LOSS_SHOWN_MS);
     let has_failed = trigger.enabled && shards().any(|shard| shard.last_error.is_some());
-    let problem = trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| has_failed);
+    let has_work = shards().any(|shard| !shard.done) || !trigger.table_deleted;
+    let problem = trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| has_failed && has_work);
     let state =
         if let Some(problem) = problem.filter(|_| shards().any(|it| !it.done && it.lag_millis != Some(0))) {
             format!("is blocked: {problem}")
         } else if has_lost {
             "has lost records: they were trimmed.".to_owned()
+        } else if destination(trigger).is_empty() {
+            format!("has given up records, and keeps them nowhere: {}", problem?)
+        } else if destination(trigger).starts_with("table:") {
+            return None; // `dead_letters` tells of them, until they are redriven
         } else {
-            format!(
-                "has given up records, and keeps them nowhere: {}",
-                problem.filter(|_| destination(trigger).is_empty())?
-            )
+            format!("has given up its last records, and has sent them to its destination: {}", problem?)
         };
     let advice = problem.map(|_| format!("See `watertable trigger logs {name}`.")).unwrap_or_default();
     Some(warning(format!("Trigger {name} of table {} {state}", trigger.table_name), advice))

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, stream};
 use watertable_core::{
-    catalog::{Catalog, Table, Trigger},
+    catalog::{Catalog, ShardProgress, Table, Trigger},
     model::id::TriggerId,
     tree::CollectTree,
 };
@@ -100,20 +100,41 @@ impl Feeds {
     /// The age of each trigger's oldest record that is not delivered, as far as this node knows: Prometheus labels and
     /// milliseconds.
     pub(crate) fn trigger_lags(&self) -> Vec<(String, u64)> {
-        let catalog = self.node.catalog();
         let now_ms = self.node.now_ms();
         let mut lags: BTreeMap<TriggerId, u64> =
             lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect_tree();
-        for ((id, _), oldest_ms) in self.state.progress.oldest_ms() {
+        let age_ms = |progress: &ShardProgress| progress.oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
+        for (id, age_ms) in self.state.progress.largest(age_ms) {
             let lag = lags.entry(id).or_default();
-            *lag = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)).max(*lag);
+            *lag = age_ms.max(*lag);
         }
-        let named = |(id, lag): (TriggerId, u64)| {
+        self.labelled(lags)
+    }
+
+    /// For how long the function of each trigger has kept failing in the shards delivered here: labels and seconds.
+    pub(crate) fn failing_triggers(&self) -> Vec<(String, u64)> {
+        let now_ms = self.node.now_ms();
+        self.labelled(self.state.progress.largest(|progress| progress.failing_ms(now_ms) / 1000))
+    }
+
+    /// Whether each trigger has lost its table: labels, and 1 or 0. Only the catalog's leader lists them.
+    pub(crate) fn orphaned_triggers(&self) -> Vec<(String, u64)> {
+        let catalog = self.node.catalog();
+        let triggers = catalog.triggers.values().filter(|_| self.node.leads_catalog());
+        self.labelled(
+            triggers.map(|trigger| (trigger.id, catalog.has_lost_table(trigger).into())).collect_tree(),
+        )
+    }
+
+    /// Replaces the ids of triggers by their Prometheus labels.
+    fn labelled(&self, values: BTreeMap<TriggerId, u64>) -> Vec<(String, u64)> {
+        let catalog = self.node.catalog();
+        let named = |(id, value): (TriggerId, u64)| {
             let table =
                 catalog.tables.get(&catalog.triggers.get(&id)?.table)?.label(self.node.is_encrypted());
-            Some((format!("{{trigger=\"{id}\",table=\"{table}\"}}"), lag))
+            Some((format!("{{trigger=\"{id}\",table=\"{table}\"}}"), value))
         };
-        lags.into_iter().filter_map(named).collect()
+        values.into_iter().filter_map(named).collect()
     }
 }
 

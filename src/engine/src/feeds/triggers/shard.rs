@@ -519,8 +519,8 @@ impl Delivery {
                         (trouble.attempts, trouble.is_over) = (0, true);
                     }
                 } else if let Some((attempts, failure)) = lane.last_failure() {
-                    let error = failure.error.clone();
-                    self.trouble = Some(Trouble { attempts, is_over: false, error, at_ms: now_ms });
+                    let trouble = Trouble { attempts, ..Trouble::new(failure.error.clone(), now_ms) };
+                    self.trouble = Some(trouble.following(self.trouble.as_ref()));
                 }
             }
             Completion::Discarded(condition) => {
