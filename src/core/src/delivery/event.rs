@@ -53,6 +53,7 @@ impl RecordFormat {
             })?;
         }
         object.end();
+        out.shrink_to_fit(); // a waiting record counts with its length
         Ok(out.into())
     }
 }
@@ -67,6 +68,7 @@ pub fn event_of(record: &Record, view_type: StreamViewType, stream_arn: &str) ->
     write_identity(record, ["principalId", "type"], &mut object)?;
     object.text("eventSourceARN", stream_arn);
     object.end();
+    out.shrink_to_fit(); // a waiting record counts with its length
     Ok(out.into())
 }
 

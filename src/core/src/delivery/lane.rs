@@ -150,7 +150,8 @@ pub struct WindowView {
 pub enum LaneAction {
     /// Call the function with this batch, then [`Lane::on_response`].
     Call(Batch),
-    /// Report these records as given up, with the last failure, then [`Lane::on_discarded`].
+    /// Report these records as given up, with the last failure, then [`Lane::on_discarded`] or
+    /// [`Lane::on_destination_failed`].
     Discard(Batch, DiscardReason, Option<CallFailure>),
     /// Do nothing before this time (ms since 1970), unless more is read or a call returns.
     Wait(Option<u64>),
@@ -229,6 +230,12 @@ pub struct Lane {
     outage_since_ms: Option<u64>,
     /// The most bytes of a new batch. It falls when the webhook finds a batch too large.
     batch_bytes_max: usize,
+    /// The place and the time of the first record that was [shed](Self::shed), until it is read again.
+    shed: Option<(Cursor, u64)>,
+    /// How often in a row the destination has not taken records that are given up.
+    destination_failures: u32,
+    /// When the destination is tried again, ms since 1970.
+    destination_retry_ms: u64,
 }
 
 impl Lane {
@@ -256,6 +263,9 @@ impl Lane {
             window,
             outage_since_ms: None,
             batch_bytes_max: BATCH_BYTES_MAX,
+            shed: None,
+            destination_failures: 0,
+            destination_retry_ms: 0,
         }
     }
 
@@ -277,7 +287,12 @@ impl Lane {
 
     /// The time of the oldest record in the lane, ms since 1970.
     pub fn oldest_ms(&self) -> Option<u64> {
-        self.records.front().map(|record| record.created_ms)
+        self.oldest().map(|(_, created_ms)| created_ms)
+    }
+
+    /// The place and the time of the oldest record that has not left the lane, even if it is shed.
+    fn oldest(&self) -> Option<(Cursor, u64)> {
+        self.records.front().map(|record| (record.at(), record.created_ms)).or(self.shed)
     }
 
     /// How often the batch at the front has failed, and its last failure.
@@ -297,7 +312,7 @@ impl Lane {
         if self.read_to.is_some_and(|read_to| at < read_to) {
             return;
         }
-        self.read_to = Some(at.next());
+        self.read_to(at.next());
         if self.records.is_empty() {
             self.gathering_ms = Some(now_ms);
         }
@@ -308,6 +323,51 @@ impl Lane {
     /// Notes that everything before `cursor` was read, and offered if it belongs to this lane.
     pub fn read_to(&mut self, cursor: Cursor) {
         self.read_to = self.read_to.max(Some(cursor));
+        self.shed = self.shed.filter(|(at, _)| *at >= cursor);
+    }
+
+    /// Where the lane's next record is to be read; `None`: at the trim horizon. A page that begins later is not for this lane.
+    pub fn next_read(&self) -> Option<Cursor> {
+        self.read_to
+    }
+
+    /// Whether the lane has a use for more records. With `reads_ahead`, it also takes them while it has others to deliver.
+    /// A lane whose function fails takes only those of its batch.
+    pub fn wants_records(&self, reads_ahead: bool, now_ms: u64) -> bool {
+        if self.wants_more() {
+            return self.due_ms() <= now_ms;
+        }
+        !self.has_ended && !self.is_failing() && (reads_ahead || self.records.is_empty())
+    }
+
+    /// Whether the batch at the front has failed, or could not be given up.
+    pub fn is_failing(&self) -> bool {
+        self.last_failure().is_some() || self.destination_failures > 0
+    }
+
+    /// When the batch at the front is tried again or given up, ms since 1970.
+    fn due_ms(&self) -> u64 {
+        let Some(front) = self.pending.front() else { return 0 };
+        let is_exhausted = self.settings.retries_max.is_some_and(|max| front.batch.attempts > max);
+        let retry_at_ms = if is_exhausted { 0 } else { front.retry_at_ms };
+        let too_old_ms = self.oldest().map_or(u64::MAX, |(at, created_ms)| self.too_old_ms(at, created_ms));
+        retry_at_ms.min(too_old_ms).max(self.destination_retry_ms)
+    }
+
+    /// Frees memory: forgets the records that are not needed now, so that they are read again when they are.
+    pub fn shed(&mut self, now_ms: u64) {
+        let kept = match self.busy {
+            Some(count) => count,
+            None if self.due_ms() > now_ms => 0,
+            None => return self.flush(),
+        };
+        let Some(first) = self.records.get(kept) else { return };
+        self.shed = Some((first.at(), first.created_ms));
+        self.read_to = Some(first.at());
+        self.has_ended = false;
+        self.drained_ms = 0;
+        self.bytes -= self.records.drain(kept..).map(|record| record.event.len()).sum::<usize>();
+        self.records.shrink_to_fit();
     }
 
     /// Notes that everything logged before this time was read.
@@ -328,6 +388,7 @@ impl Lane {
     /// Notes that the shard is closed and completely read.
     pub fn end(&mut self) {
         self.has_ended = true;
+        self.shed = None;
     }
 
     /// Whether the shard is closed and the lane is empty: the next step is [`LaneAction::Done`].
@@ -347,16 +408,19 @@ impl Lane {
     }
 
     /// The first moment at which a record is too old, ms since 1970.
-    fn too_old_ms(&self, record: &LaneRecord) -> u64 {
-        let short_lived = self.short_lived.filter(|it| record.at().index <= it.last_index);
+    fn too_old_ms(&self, at: Cursor, created_ms: u64) -> u64 {
+        let short_lived = self.short_lived.filter(|short_lived| at.index <= short_lived.last_index);
         let age_ms_max = short_lived.map_or(u64::MAX, |it| it.retention_ms).min(self.settings.age_ms_max);
-        record.created_ms.saturating_add(age_ms_max).saturating_add(1)
+        created_ms.saturating_add(age_ms_max).saturating_add(1)
     }
 
     /// Decides the next step.
     pub fn next_action(&mut self, now_ms: u64) -> LaneAction {
         if self.busy.is_some() {
             return LaneAction::Wait(None);
+        }
+        if self.destination_retry_ms > now_ms {
+            return LaneAction::Wait(Some(self.destination_retry_ms));
         }
         loop {
             if self.pending.is_empty() {
@@ -368,12 +432,14 @@ impl Lane {
             }
             let Some(front) = self.pending.front() else { continue };
             if self.is_missing(front.batch.to) {
-                return LaneAction::Wait(None); // not all of it has been read again
+                // Not all of it has been read again. It is read when it is due.
+                return LaneAction::Wait(Some(self.due_ms()).filter(|due_ms| *due_ms > now_ms));
             }
             let count = self.count_to(front.batch.to);
             let closing = self.window.as_ref().filter(|window| window.is_closing);
             if count == 0 && closing.is_none() {
                 self.pending.pop_front(); // its records are trimmed
+                self.destination_failures = 0;
                 continue;
             }
             if count > self.settings.batch_size {
@@ -385,7 +451,7 @@ impl Lane {
                 .records
                 .iter()
                 .take(count)
-                .take_while(|record| self.too_old_ms(record) <= now_ms)
+                .take_while(|record| self.too_old_ms(record.at(), record.created_ms) <= now_ms)
                 .count();
             // A window's last call has no records: it is as old as the window's end.
             let is_over =
@@ -396,8 +462,11 @@ impl Lane {
             } else if is_exhausted {
                 self.discard(count, DiscardReason::RetryAttemptsExhausted)
             } else if front.retry_at_ms > now_ms {
-                let old_at_ms =
-                    self.records.front().filter(|_| count > 0).map(|first| self.too_old_ms(first));
+                let old_at_ms = self
+                    .records
+                    .front()
+                    .filter(|_| count > 0)
+                    .map(|first| self.too_old_ms(first.at(), first.created_ms));
                 LaneAction::Wait(Some(old_at_ms.map_or(front.retry_at_ms, |ms| ms.min(front.retry_at_ms))))
             } else {
                 self.busy = Some(count);
@@ -582,9 +651,18 @@ impl Lane {
         }
     }
 
+    /// Keeps the records that were to be given up, because their destination has not taken them. They are reported again
+    /// after a pause.
+    pub fn on_destination_failed(&mut self, now_ms: u64) {
+        self.busy.take().expect("what is discarded was given up");
+        self.destination_retry_ms = now_ms.saturating_add(doubled(PAUSE_MS_MIN, self.destination_failures));
+        self.destination_failures += 1;
+    }
+
     /// Removes the records that were given up, after they were reported.
     pub fn on_discarded(&mut self, now_ms: u64) {
         let count = self.busy.take().expect("what is discarded was given up");
+        self.destination_failures = 0;
         let to = self.front().batch.to;
         if count == self.count_to(to) {
             self.remove_batch(count, now_ms);

@@ -131,6 +131,42 @@ fn a_batch_that_is_too_large_is_halved_and_later_ones_stay_small() {
 }
 
 #[test]
+fn a_lane_that_pauses_sheds_all_and_reads_its_batch_again_when_that_is_due() {
+    let mut lane = lane(&settings());
+    offer(&mut lane, 0..5, 7);
+    lane.end();
+    assert_eq!(call(&mut lane, 7), [0, 1, 2]);
+    lane.shed(7);
+    assert_eq!(lane.waiting().0, 3, "the batch of a running call stays");
+    lane.on_response(failed(), 7);
+    let progress = lane.progress();
+    lane.shed(7);
+    assert_eq!((lane.waiting(), lane.oldest_ms(), lane.progress()), ((0, 0), Some(7), progress));
+    assert_eq!(lane.next_action(7), LaneAction::Wait(Some(107)));
+    assert_eq!([106, 107].map(|now_ms| lane.wants_records(true, now_ms)), [false, true]);
+    assert_eq!(lane.next_read(), Some(Cursor::at(number(0))));
+
+    offer(&mut lane, 0..3, 7);
+    assert!(!lane.wants_records(true, 107), "a failing lane reads only its batch");
+    assert_eq!(call(&mut lane, 107), [0, 1, 2]);
+    lane.on_response(delivered(), 107);
+    assert_eq!(lane.next_action(107), LaneAction::Wait(None), "the rest of the shard is still to be read");
+}
+
+#[test]
+fn records_that_their_destination_has_not_taken_are_given_up_again() {
+    let mut lane = lane(&Settings { retries_max: Some(0), ..settings() });
+    offer(&mut lane, 0..2, 0);
+    call(&mut lane, 0);
+    lane.on_response(failed(), 0);
+    let discard = lane.next_action(0);
+    assert!(matches!(discard, LaneAction::Discard(..)));
+    lane.on_destination_failed(0);
+    assert_eq!(lane.next_action(0), LaneAction::Wait(Some(100)));
+    assert_eq!(lane.next_action(100), discard);
+}
+
+#[test]
 fn a_batch_gathers_until_its_window_ends_or_it_is_full() {
     let mut lane = lane(&Settings { batching_window_ms: 500, ..settings() });
     offer(&mut lane, 0..1, 100);
