@@ -50,7 +50,7 @@ use watertable_core::{catalog::ConsumerKey, model::id::TriggerId};
 
 use crate::{
     node::{Error, Node},
-    telemetry::{duration_gauge, gauge},
+    telemetry::{duration_gauge, gauge, unlabelled},
 };
 
 /// A node with its feeds. Cheap to clone.
@@ -61,8 +61,8 @@ pub struct Feeds {
 }
 
 /// The state of the feeds on this node.
-#[derive(Default)]
 struct State {
+    trigger_memory: Arc<triggers::memory::Budget>,
     progress: progress::Progress,
     call_queues: triggers::turn::CallQueues,
     /// The ids of consumer members served here.
@@ -82,7 +82,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Feeds {
     /// Starts the tasks that serve triggers and consumers. They run until the node stops.
     pub fn start(node: Node) -> Self {
-        let feeds = Self { node, state: Arc::default() };
+        let state = State {
+            trigger_memory: Arc::new(triggers::memory::Budget::new(node.trigger_memory())),
+            progress: Default::default(),
+            call_queues: Default::default(),
+            members: Default::default(),
+            copying: Default::default(),
+            lags: Default::default(),
+            paused_lags: Default::default(),
+        };
+        let feeds = Self { node, state: Arc::new(state) };
         feeds.node.spawn("progress", progress::run(feeds.clone()));
         feeds.node.spawn("indexes", indexes::run(feeds.clone()));
         feeds.node.spawn("triggers", triggers::run(feeds.clone()));
@@ -118,6 +127,12 @@ impl Feeds {
             "trigger_orphaned",
             "Whether a trigger's table is deleted, so that it gets no new changes. Only on the catalog's leader.",
             &self.orphaned_triggers(),
+        );
+        gauge(
+            &mut out,
+            "trigger_memory_bytes",
+            "Memory that is reserved for records on their way to functions.",
+            &unlabelled(self.state.trigger_memory.reserved_bytes()),
         );
         duration_gauge(
             &mut out,

@@ -359,7 +359,7 @@ impl Lane {
         let kept = match self.busy {
             Some(count) => count,
             None if self.due_ms() > now_ms => 0,
-            None => return self.flush(),
+            None => return,
         };
         let Some(first) = self.records.get(kept) else { return };
         self.shed = Some((first.at(), first.created_ms));

@@ -4,6 +4,8 @@ pub(super) mod events;
 pub(super) mod failures;
 pub(super) mod function;
 pub(super) mod lags;
+pub(super) mod memory;
+mod read;
 pub(super) mod shard;
 pub(super) mod turn;
 

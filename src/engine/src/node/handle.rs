@@ -83,6 +83,7 @@ pub(super) struct Shared {
     pub default_partitions: u32,
     pub shard_rollover: Option<Duration>,
     pub erase_within: super::EraseWithin,
+    pub trigger_memory: usize,
     /// The children that were born here since the items were last flushed.
     pub unflushed_births: std::sync::Mutex<std::collections::BTreeSet<GroupId>>,
     pub function_endpoint: Option<String>,
@@ -216,6 +217,11 @@ impl Node {
     /// Its interface to the outside world.
     pub fn environment(&self) -> &Environment {
         &self.shared.environment
+    }
+
+    /// How many bytes of records all triggers of this node may hold together.
+    pub(crate) fn trigger_memory(&self) -> usize {
+        self.shared.trigger_memory
     }
 
     /// The client that calls functions.

@@ -71,6 +71,8 @@ pub struct Settings {
     pub shard_rollover: Option<Duration>,
     /// How soon the bytes of trimmed records leave the log's files.
     pub erase_within: EraseWithin,
+    /// The most memory for the records that all its triggers deliver, bytes.
+    pub trigger_memory: usize,
     /// The most that it copies for moves, bytes a second.
     pub move_rate: u64,
     /// Its archive.
@@ -224,6 +226,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         default_partitions: settings.partitions,
         shard_rollover: settings.shard_rollover,
         erase_within: settings.erase_within,
+        trigger_memory: settings.trigger_memory,
         function_endpoint: settings.function_endpoint.clone(),
         expressions: expression::Cache::new(EXPRESSIONS_MAX, EXPRESSIONS_BYTES_MAX),
         readers: Default::default(),

@@ -120,6 +120,9 @@ pub(crate) struct Arguments {
     /// How soon the bytes of trimmed or discarded records leave the log's files; 10s or more [default: 4h].
     #[arg(long, value_name = "DURATION")]
     erase_within: Option<String>,
+    /// The most memory for the records that all triggers of this node deliver, MiB; 32 or more [default: 128].
+    #[arg(long, value_name = "MIB")]
+    trigger_memory_mib: Option<u32>,
     /// How long a node may be down before its replicas are rebuilt on others; or `never` [default: 30m].
     ///
     /// Give all nodes the same value: that of the catalog's leader counts.
@@ -215,6 +218,7 @@ impl Arguments {
         config.partitions = self.partitions.unwrap_or(config.partitions);
         config.split_size_mib = self.split_size_mib.unwrap_or(config.split_size_mib);
         config.shard_rollover = self.shard_rollover.unwrap_or(config.shard_rollover);
+        config.trigger_memory_mib = self.trigger_memory_mib.unwrap_or(config.trigger_memory_mib);
         config.erase_within = self.erase_within.unwrap_or(config.erase_within);
         config.replace_after = self.replace_after.unwrap_or(config.replace_after);
         config.move_rate_mib = self.move_rate_mib.unwrap_or(config.move_rate_mib);
@@ -358,6 +362,7 @@ fn settings_of(
         split_bytes: Some(u64::from(config.split_size_mib.get()) << 20),
         shard_rollover: parse_delay(&config.shard_rollover)
             .map_err(|why| invalid(format!("shard-rollover: {why}")))?,
+        trigger_memory: trigger_memory(config.trigger_memory_mib)?,
         erase_within: parse_erase_within(&config.erase_within)
             .map_err(|why| invalid(format!("erase-within: {why}")))?,
         replace_after: parse_delay(&config.replace_after)
@@ -389,6 +394,14 @@ fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
         }
         after => Ok(Some(after)),
     }
+}
+
+/// Converts the memory for triggers to bytes. With less than 32 MiB, the share of failing functions would not hold one read.
+fn trigger_memory(mib: u32) -> Result<usize, Error> {
+    if mib < 32 {
+        return Err(invalid(format!("trigger-memory-mib: {mib} is less than 32")));
+    }
+    Ok((mib as usize) << 20)
 }
 
 fn parse_erase_within(text: &str) -> Result<EraseWithin, String> {

@@ -13,9 +13,11 @@
 //!   if they have a turn (`turn`);
 //! - the shard is closed and everything is delivered.
 //!
+//! What it holds in memory counts against the node's budget (`memory`).
+//!
 //! If the shard needs more delivery, `triggers` starts it again.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{
     FutureExt, StreamExt,
@@ -32,7 +34,7 @@ use watertable_core::{
         Batch, CallFailure, DiscardReason, DiscardReport, Lane, LaneAction, LaneProgress, LaneSettings,
         ShortLived, Verdict, shown_address,
     },
-    model::{format, id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
+    model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{Control, table_and_hash},
     stream::{Cursor, RecordBuilder},
 };
@@ -42,16 +44,18 @@ use super::{
     LOST,
     events::Events,
     function::Caller,
+    memory::{Account, Reservation},
     random_id,
+    read::ChangesRead,
     turn::{self, Turn},
 };
-use crate::node::log_reader::{LocalShard, LogReader, Page, PageRequest};
+use crate::node::log_reader::{LocalShard, LogReader, Page};
 use crate::{
     feeds::{
         Error, Feeds,
         progress::{decode_position, encode_checkpoint, trigger_reader},
     },
-    node::{LoggedChange, Node, Replica},
+    node::{Node, Replica},
 };
 
 /// Bytes of events waiting in all lanes at which reading pauses. Our own limit.
@@ -64,13 +68,15 @@ const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How soon progress is stored if the function wanted none of the records read.
 const FILTERED_CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
-/// The longest pause between attempts to send given-up records to their destination.
-const DESTINATION_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How the problem begins if records cannot be given up.
+const DESTINATION_FAILED: &str = "the on-failure destination does not take the failed records";
 
 /// The result of a call or a discard.
 enum Completion {
     Called(Verdict),
     Discarded(DiscardReason),
+    /// The destination has not taken the records, for this reason.
+    DestinationFailed(String),
 }
 
 /// A batch with which the function is to be called.
@@ -92,11 +98,9 @@ enum Validity {
 
 /// The result of a read.
 struct Read {
-    /// When it began, ms since 1970.
-    started_ms: u64,
-    /// Whether records before the page were trimmed.
-    has_gap: bool,
-    page: Result<Page<LoggedChange>, Error>,
+    /// The memory that was reserved for it. Absent if the delivery had caught up, and has waited for the next changes.
+    reservation: Option<Reservation>,
+    changes: ChangesRead,
 }
 
 /// The delivery of one shard to one trigger's function.
@@ -111,7 +115,11 @@ pub(crate) struct Delivery {
     events: Events,
     revision: u64,
     lanes: Vec<Lane>,
-    reader: LogReader,
+    memory: Account,
+    /// Whether the next read may find many changes, so that it needs a reservation.
+    is_behind: bool,
+    /// For each lane that is giving up records, the id of the document about them. It is the same in every attempt.
+    request_ids: BTreeMap<usize, String>,
     /// Whether delivery is blocked by data that cannot be read.
     is_blocked: bool,
     /// The pending read. It waits for at most a second, so a lost leadership is noticed within that time.
@@ -207,7 +215,9 @@ impl Delivery {
             },
             caller: Arc::new(caller),
             revision,
-            reader: LogReader::new(ShardPosition::At(progress.cursor())),
+            memory: feeds.state.trigger_memory.account(id),
+            is_behind: true,
+            request_ids: BTreeMap::new(),
             lanes,
             is_blocked: false,
             reading: None,
@@ -227,6 +237,7 @@ impl Delivery {
 
     async fn run(mut self) {
         let mut catalog = self.feeds.node.watch_catalog();
+        let mut pressure = self.memory.watch_pressure();
         let mut validity = Validity::Valid;
         loop {
             match self.validity(&catalog.borrow_and_update()) {
@@ -241,6 +252,7 @@ impl Delivery {
             if self.term.is_none() || self.replica.served_term() != self.term {
                 return;
             }
+            pressure.mark_unchanged();
             let wake_ms = if validity == Validity::Valid { self.advance() } else { None };
             self.publish_progress();
             self.queue_stored();
@@ -267,6 +279,7 @@ impl Delivery {
                         Err(error) => self.on_store_failed(&error),
                     }
                 }
+                _ = pressure.changed(), if self.memory.is_in_use() => {}
                 () = reached(wake) => {}
                 () = reached(checkpoint_due) => {}
             }
@@ -349,19 +362,14 @@ impl Delivery {
     /// Runs the next step of every lane, and reads more if they have capacity. Returns when a lane has more to do, ms since
     /// 1970.
     fn advance(&mut self) -> Option<u64> {
-        let waiting = self.lanes.iter().map(Lane::waiting);
-        let (count, bytes) =
-            waiting.fold((0, 0), |(count, bytes), (more, larger)| (count + more, bytes + larger));
-        let count_max =
-            2 * self.caller.settings.batch_size as usize * self.lanes.len() + RECORDS_PER_PAGE_MAX;
-        let has_capacity =
-            (bytes < WAITING_BYTES_MAX && count < count_max) || self.lanes.iter().any(Lane::wants_more);
         let now_ms = self.feeds.node.certain_ms();
+        let is_tight = self.memory.is_tight();
+        let has_capacity = self.has_capacity();
         let short_lived = self.short_lived();
         let mut wake_ms: Option<u64> = None;
         for index in 0..self.lanes.len() {
             self.lanes[index].set_short_lived(short_lived);
-            if !has_capacity {
+            if !has_capacity || is_tight {
                 self.lanes[index].flush();
             }
             match self.lanes[index].next_action(now_ms) {
@@ -374,11 +382,35 @@ impl Delivery {
                 }
                 LaneAction::Wait(None) | LaneAction::Done => {}
             }
+            if is_tight {
+                self.lanes[index].shed(now_ms);
+            }
         }
-        if has_capacity && self.reading.is_none() {
-            self.read();
+        let (_, event_bytes) = self.waiting();
+        self.memory.settle(memory_for(event_bytes));
+        if self.reading.is_none() {
+            self.read(has_capacity, is_tight, now_ms);
         }
         wake_ms
+    }
+
+    /// The number of records in all lanes, and the bytes of their events.
+    fn waiting(&self) -> (usize, usize) {
+        let waiting = self.lanes.iter().map(Lane::waiting);
+        waiting.fold((0, 0), |(count, bytes), (more, larger)| (count + more, bytes + larger))
+    }
+
+    /// Whether the lanes may take another page.
+    fn has_capacity(&self) -> bool {
+        let (count, bytes) = self.waiting();
+        let count_max =
+            2 * self.caller.settings.batch_size as usize * self.lanes.len() + RECORDS_PER_PAGE_MAX;
+        bytes < WAITING_BYTES_MAX && count < count_max
+    }
+
+    /// Whether the function has failed, and has accepted nothing since.
+    fn is_failing(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|trouble| !trouble.is_over)
     }
 
     /// The records from before the retention first needed the archive.
@@ -387,30 +419,55 @@ impl Delivery {
         Some(ShortLived { last_index, retention_ms: self.feeds.node.local_retention_ms() })
     }
 
-    fn read(&mut self) {
-        let Some(request) = self.reader.request(RECORDS_PER_PAGE_MAX, true) else { return };
+    /// Starts a read for the lane that is furthest behind among those that want records.
+    fn read(&mut self, has_capacity: bool, is_tight: bool, now_ms: u64) {
+        let wants_records =
+            |lane: &&Lane| lane.wants_records(!is_tight, now_ms) && (has_capacity || lane.wants_more());
+        let Some(from) = self.lanes.iter().filter(wants_records).map(Lane::next_read).min() else {
+            // Changes gather in the log meanwhile.
+            self.is_behind = true;
+            return;
+        };
+        // While memory is tight, what is beyond the next batches would only be shed.
+        let next_batches = self.caller.settings.batch_size as usize * self.lanes.len();
+        let records_max =
+            if is_tight { next_batches.min(RECORDS_PER_PAGE_MAX) } else { RECORDS_PER_PAGE_MAX };
+        let reader = LogReader::new(ShardPosition::At(from));
+        let Some(request) = reader.request(records_max, !self.is_behind) else { return };
+
+        let has_part_of_batch = self.memory.is_in_use() && self.lanes.iter().any(Lane::wants_more);
+        let reserving =
+            self.is_behind.then(|| self.memory.reserve_read(self.is_failing(), has_part_of_batch));
         let source =
             LocalShard { node: self.feeds.node.clone(), replica: self.replica.clone(), shard: self.shard };
         let pause = if self.is_blocked { BLOCKED_RETRY_DELAY } else { Duration::ZERO };
         let id = self.caller.id;
         let read = async move {
             tokio::time::sleep(pause).await;
-            // Taken before the read: if the page is empty, everything written before this time has been read.
-            let started_ms = source.node.now_ms();
-            match request.send(&source).await {
-                Err(Error::Trimmed) => {
-                    Read { started_ms, has_gap: true, page: read_past_gap(&source, request, id).await }
-                }
-                page => Read { started_ms, has_gap: false, page },
-            }
+            let reservation = OptionFuture::from(reserving).await;
+            Read { reservation, changes: ChangesRead::send(&source, request, id).await }
         };
         self.reading = Some(read.boxed());
     }
 
-    fn on_read(&mut self, Read { started_ms, has_gap, page }: Read) {
-        let changes = match self.reader.on_response(page) {
-            Ok(Some(changes)) => changes,
-            Ok(None) => return,
+    fn on_read(&mut self, Read { reservation, changes }: Read) {
+        self.is_behind = changes.is_large();
+        match reservation {
+            Some(reservation) => self.memory.add(reservation),
+            None if self.memory.try_reserve(memory_for(changes.event_bytes()), self.is_failing()) => {}
+            None => {
+                // The changes are read again, once there is memory for them.
+                self.is_behind = true;
+                return;
+            }
+        }
+        self.on_changes(changes);
+    }
+
+    fn on_changes(&mut self, ChangesRead { from, started_ms, has_gap, page }: ChangesRead) {
+        let Page { records: changes, next } = match page {
+            Ok(page) => page,
+            Err(error) if error.is_unavailable() => return,
             Err(_) => return self.block("the log could not be read"),
         };
         if has_gap {
@@ -421,19 +478,27 @@ impl Delivery {
         let drained_ms = changes.last().map_or(started_ms, |change| change.now_ms);
         let now_ms = self.feeds.node.certain_ms();
         self.has_read |= !changes.is_empty();
-        let lanes = self.lanes.len();
-        let offer = |key: &[u8], parcel| self.lanes[lane_of(key, lanes)].offer(parcel, now_ms);
+        // A lane that has shed earlier records would skip them if it took this page.
+        let mut readers: Vec<Option<&mut Lane>> =
+            self.lanes.iter_mut().map(|lane| Some(lane).filter(|lane| lane.next_read() >= from)).collect();
+        let lanes = readers.len();
+        let offer = |key: &[u8], parcel| {
+            if let Some(lane) = &mut readers[lane_of(key, lanes)] {
+                lane.offer(parcel, now_ms);
+            }
+        };
         if let Err((cursor, error)) = self.events.read(changes, offer) {
-            self.reader.seek(ShardPosition::At(Some(cursor)));
-            self.lanes.iter_mut().for_each(|lane| lane.read_to(cursor));
+            readers.into_iter().flatten().for_each(|lane| lane.read_to(cursor));
             let Cursor { index, ordinal } = cursor;
             return self.block(&format!("the change at {index}/{ordinal} does not decode: {error}"));
         }
         self.is_blocked = false;
-        self.lanes.iter_mut().for_each(|lane| lane.on_drained(drained_ms));
-        match self.reader.position().cursor() {
-            Some(next) => self.lanes.iter_mut().for_each(|lane| lane.read_to(next)),
-            None => self.lanes.iter_mut().for_each(Lane::end),
+        for lane in readers.into_iter().flatten() {
+            lane.on_drained(drained_ms);
+            match next {
+                Some(next) => lane.read_to(next),
+                None => lane.end(),
+            }
         }
     }
 
@@ -471,31 +536,31 @@ impl Delivery {
         self.calls.push(call.boxed());
     }
 
-    /// Sends records that are given up to their destination, and retries until it accepts them.
+    /// Sends records that are given up to their destination.
     fn discard(&mut self, lane: usize, batch: Batch, condition: DiscardReason, failure: Option<CallFailure>) {
         let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
-        let request_id = random_id(&feeds.node).to_string();
+        let request_id =
+            self.request_ids.entry(lane).or_insert_with(|| random_id(&feeds.node).to_string()).clone();
         let revision = self.revision;
         let discard = async move {
             if condition == DiscardReason::RecordAgeExceeded && !batch.records.is_empty() {
                 confirm_revision(&feeds.node, caller.id, revision).await;
             }
-            let mut pause = Duration::ZERO;
-            while !batch.records.is_empty() {
-                let given_up = DiscardReport {
-                    batch: &batch,
-                    condition,
-                    failure: failure.as_ref(),
-                    shard: caller.shard,
-                    stream: &caller.stream,
-                    target: &shown_address(&caller.target),
-                    request_id: &request_id,
-                    now_ms: feeds.node.now_ms(),
-                };
-                let Err(error) = caller.send_to_destination(&feeds.node, &given_up).await else { break };
+            let given_up = DiscardReport {
+                batch: &batch,
+                condition,
+                failure: failure.as_ref(),
+                shard: caller.shard,
+                stream: &caller.stream,
+                target: &shown_address(&caller.target),
+                request_id: &request_id,
+                now_ms: feeds.node.now_ms(),
+            };
+            if !batch.records.is_empty()
+                && let Err(error) = caller.send_to_destination(&feeds.node, &given_up).await
+            {
                 tracing::warn!(error, trigger = %caller.id, "could not send failed records to the destination; retrying");
-                pause = (pause * 2).clamp(RETRY_DELAY, DESTINATION_PAUSE_MAX);
-                tokio::time::sleep(pause).await;
+                return (lane, Completion::DestinationFailed(error));
             }
             feeds.node.metrics().record_discarded(batch.records.len());
             let (count, name) = (batch.records.len(), condition.name());
@@ -523,8 +588,27 @@ impl Delivery {
                     self.trouble = Some(trouble.following(self.trouble.as_ref()));
                 }
             }
+            Completion::DestinationFailed(why) => {
+                lane.on_destination_failed(now_ms);
+                let (attempts, cause) = lane
+                    .last_failure()
+                    .map_or((0, "they are too old"), |(attempts, failure)| (attempts, &failure.error));
+                let error =
+                    format!("{DESTINATION_FAILED} ({why}). They were given up because of this: {cause}");
+                let trouble = Trouble { attempts, ..Trouble::new(error, now_ms) };
+                self.trouble = Some(trouble.following(self.trouble.as_ref()));
+            }
             Completion::Discarded(condition) => {
+                let cause = lane.last_failure().map(|(_, failure)| failure.error.clone());
                 lane.on_discarded(now_ms);
+                self.request_ids.remove(&index);
+                // The destination works again, so the problem is the function's.
+                if let Some(trouble) =
+                    self.trouble.as_mut().filter(|trouble| trouble.error.starts_with(DESTINATION_FAILED))
+                {
+                    trouble.error =
+                        cause.unwrap_or_else(|| format!("gave up on records: {}", condition.name()));
+                }
                 match &mut self.trouble {
                     Some(trouble) if !trouble.is_over => (trouble.attempts, trouble.at_ms) = (0, now_ms),
                     _ => {
@@ -554,25 +638,9 @@ impl Delivery {
     }
 }
 
-/// Reads the oldest records that are left, and has the catalog note the loss before the delivery moves on.
-async fn read_past_gap(
-    source: &LocalShard,
-    request: PageRequest,
-    id: TriggerId,
-) -> Result<Page<LoggedChange>, Error> {
-    let node = &source.node;
-    let page = match (PageRequest { cursor: None, wait_ms: 0, ..request }).send(source).await {
-        Err(Error::Trimmed) => return Err(Error::unavailable("the trim horizon has moved again")),
-        page => page?,
-    };
-    if node.catalog().format >= format::GAPS
-        && let Err(error) =
-            node.command(Command::Trigger(TriggerCommand::Lost { id, now_ms: node.now_ms() })).await
-    {
-        tokio::time::sleep(RETRY_DELAY).await;
-        return Err(Error::unavailable(format!("could not note a loss of records: {error}")));
-    }
-    Ok(page)
+/// The memory for events: a call has them a second time, in its body.
+fn memory_for(event_bytes: usize) -> usize {
+    2 * event_bytes
 }
 
 /// Creates `count` lanes that continue from the stored progress.
