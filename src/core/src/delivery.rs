@@ -60,6 +60,7 @@
 mod address;
 #[cfg(test)]
 mod agreement_test;
+mod copy;
 mod event;
 mod headers;
 mod lane;
@@ -75,6 +76,7 @@ mod text;
 mod turns;
 
 pub use address::{has_hidden_parts, hide_secrets_of, origin_of, shown_address};
+pub use copy::{Copier, CopyNeed, CopyStep, ITEMS_PER_PAGE_MAX, ItemPage};
 pub use event::{DiscardReport, RecordFormat, event_of};
 pub use headers::{Headers, parse_headers};
 pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, ShortLived};
@@ -82,7 +84,7 @@ pub use mistakes::mistake_in;
 pub use pattern::Filter;
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;
-pub use progress::LaneProgress;
+pub use progress::{CopyProgress, LaneProgress};
 pub use response::{CallFailure, FailureCause, FunctionResponse, InvokeProtocol, ResponseContext, Verdict};
 pub use settings::{
     Concurrency, Destination, InertSettings, OUTAGE_MS_DEFAULT, Secret, Settings, SettingsError,

@@ -35,4 +35,5 @@ pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
 pub use record::{EventName, Record, RecordBuilder};
 pub use resolved::{Coverage, Frontier};
 pub use retention::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before};
+pub(crate) use shard::ORDINAL_MAX;
 pub use shard::{Numbering, Rollover, SequenceNumber, ShardId};

@@ -54,6 +54,7 @@ fn plan(bookings: &[Booking], allows_partial: bool) -> (BTreeMap<u8, i64>, Vec<U
                 new_image: image(*balance),
                 size_bytes: 0,
                 writer: None,
+                is_copy: false,
                 is_expiry: false,
                 transaction: (parts.len() > 1).then_some(info),
             };

@@ -179,7 +179,8 @@ impl Converter {
         let is_shown = self.format.is_some();
         Ok(Record {
             sequence_number,
-            event_id: xxh3_128(&[&keys[..], &sequence_number.index.to_le_bytes()].concat()),
+            // Another cluster may have another item with this key at this index.
+            event_id: xxh3_128(&[&item[..], &sequence_number.index.to_le_bytes()].concat()),
             event_name: EventName::Insert,
             created_ms: now_ms,
             committed_ms: now_ms,
@@ -194,6 +195,7 @@ impl Converter {
             is_expiry: false,
             transaction: None,
             writer: None,
+            is_copy: true,
         })
     }
 }
@@ -228,5 +230,6 @@ fn record_in(record: &v1::Record) -> Option<Record> {
             let traceparent = writer.traceparent.as_deref().and_then(TraceParent::parse);
             Arc::new(Writer { name: writer.name.clone(), traceparent })
         }),
+        is_copy: false,
     })
 }

@@ -270,6 +270,7 @@ fn as_stored(record: &Record) -> Option<streams::Record> {
             let traceparent = writer.traceparent.as_deref().and_then(model::TraceParent::parse);
             model::Writer { name: writer.name.clone(), traceparent }.into()
         }),
+        is_copy: false,
     })
 }
 

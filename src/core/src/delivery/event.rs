@@ -44,6 +44,9 @@ impl RecordFormat {
         object.plain_item("newImage", record.new_image.as_deref())?;
         object.plain_item("oldImage", record.old_image.as_deref())?;
         object.boolean("isExpiry", record.is_expiry);
+        if record.is_copy {
+            object.boolean("isCopy", true);
+        }
         record.write_writer(&mut object)?;
         if let Some(info) = record.transaction {
             object.object("transaction", |object| {
@@ -208,6 +211,7 @@ mod tests {
             number,
             created_ms: 1_700_000_000_123 + index,
             event: format!("{{\"n\":{index}}}").into(),
+            is_copy: false,
         }
     }
 

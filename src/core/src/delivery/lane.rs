@@ -50,6 +50,8 @@ pub struct LaneRecord {
     pub created_ms: u64,
     /// The record as JSON.
     pub event: Bytes,
+    /// Whether it stands for a copied item. A change may have the same number then.
+    pub is_copy: bool,
 }
 
 impl LaneRecord {
@@ -88,6 +90,16 @@ impl LaneSettings {
     /// The same rules for a webhook that may be down for `outage_ms`.
     pub fn with_outage(self, outage_ms: u64) -> Self {
         Self { outage_ms, ..self }
+    }
+
+    /// The same rules while a table is copied: no batch waits for more records, and there are no windows.
+    pub(super) fn while_copying(self) -> Self {
+        Self { batching_window_ms: 0, tumbling_ms: 0, ..self }
+    }
+
+    /// The rules for copied items. An item stays in its table, so it never becomes too old.
+    pub(super) fn for_items(self) -> Self {
+        Self { age_ms_max: u64::MAX, ..self.while_copying() }
     }
 }
 
@@ -393,8 +405,17 @@ impl Lane {
 
     /// Whether the shard is closed and the lane is empty: the next step is [`LaneAction::Done`].
     pub fn is_done(&self) -> bool {
-        let is_empty = self.records.is_empty() && self.pending.is_empty() && self.window.is_none();
-        self.has_ended && is_empty
+        self.has_ended && self.is_empty()
+    }
+
+    /// Whether all that the lane has read has left it.
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.pending.is_empty() && self.window.is_none()
+    }
+
+    /// Until when the lane pauses after a failure, ms since 1970; `None`: it does not pause now.
+    pub(super) fn paused_until(&self, now_ms: u64) -> Option<u64> {
+        Some(self.due_ms()).filter(|due_ms| self.busy.is_none() && *due_ms > now_ms)
     }
 
     /// Ends the gathering of the next batch: there is no memory to read more before records leave.

@@ -11,7 +11,12 @@ fn number(index: u64) -> SequenceNumber {
 }
 
 fn parcel(index: u64, created_ms: u64) -> LaneRecord {
-    LaneRecord { number: number(index), created_ms, event: format!("{{\"n\":{index}}}").into() }
+    LaneRecord {
+        number: number(index),
+        created_ms,
+        event: format!("{{\"n\":{index}}}").into(),
+        is_copy: false,
+    }
 }
 
 fn settings() -> Settings {

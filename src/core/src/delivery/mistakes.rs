@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-const MEMBERS: [&str; 10] = [
+const MEMBERS: [&str; 11] = [
     "awsRegion",
     "changed",
+    "copied",
     "dynamodb",
     "eventID",
     "eventName",

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::stream::Cursor;
 
@@ -62,4 +63,27 @@ pub struct BatchProgress {
     pub attempts: u32,
     /// How often the function was called with it, also in larger batches.
     pub calls: u32,
+}
+
+/// How far the items of a partition are copied to a trigger's function. Items are copied in the order of their stored keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyProgress {
+    /// The items up to this key are delivered or given up; `None`: no item is.
+    pub after: Option<Bytes>,
+    /// The function may have got the items up to this key, so it must get their changes; `None`: it has got no item.
+    pub sent_to: Option<Bytes>,
+    /// Random. With an item's key, it makes the event id of the item's record.
+    pub salt: u64,
+}
+
+impl CopyProgress {
+    /// A copy that has not begun.
+    pub fn new(salt: u64) -> Self {
+        Self { after: None, sent_to: None, salt }
+    }
+
+    /// The event id of an item's record. It is the same if the item is sent again, even by a restored trigger.
+    pub fn event_id(&self, item_key: &[u8]) -> u128 {
+        xxh3_128_with_seed(item_key, self.salt)
+    }
 }

@@ -144,6 +144,7 @@ impl<'a> Subject<'a> {
                 "eventSourceARN" => text(self.stream_arn),
                 "userIdentity" => self.identity.map_or(Place::Nothing, Place::Identity),
                 "writer" => Place::Writer,
+                "copied" => Place::One(Scalar::Bool(self.record.is_copy)),
                 "dynamodb" => Place::Change,
                 _ => Place::Nothing,
             },

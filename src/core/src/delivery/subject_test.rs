@@ -66,6 +66,7 @@ pub(in super::super) fn record(keys: &Value, old: &Value, new: &Value) -> Record
         committed_ms: 0,
         transaction: None,
         writer: None,
+        is_copy: false,
     }
 }
 

@@ -20,8 +20,10 @@ use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
 pub const NEWEST: u8 = SEQUENTIAL_ACKNOWLEDGEMENTS;
-/// The first format in which a trigger has a time for outages and a client certificate, and can begin with a copy of its table.
+/// The first format in which a trigger has a time for outages and a client certificate.
 pub const WEBHOOKS: u8 = 17;
+/// The first format in which a trigger can begin with a copy of its table.
+pub const TRIGGER_COPIES: u8 = 17;
 /// The first format in which a change can name its writer.
 pub const WRITERS: u8 = 17;
 /// The first format in which event ids are salted, and the catalog knows where recoveries have forked the logs.

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Space, stored_in};
+use super::{Space, stored_in, table_and_hash};
 use crate::model::id::TableId;
 
 /// Identifies a reader of a shard.
@@ -53,6 +53,12 @@ impl ReaderId {
             [&first_hash.to_be_bytes()[..], &[0; 3], &self.id.to_be_bytes(), &self.stream_ms.to_be_bytes()];
         stored_in(Space::Items, table, &parts.concat())
     }
+}
+
+/// Which of a trigger's lanes takes the records of a stored key. It is chosen by the hash of the partition key.
+pub fn lane_of(stored_key: &[u8], lanes: usize) -> usize {
+    let hash = table_and_hash(stored_key).map_or(0, |(_, hash)| hash);
+    (hash % lanes as u64) as usize
 }
 
 /// The checkpoints of all readers of a partition. Cheap to clone.

@@ -47,6 +47,9 @@ impl Record {
         object.text("eventSource", EVENT_SOURCE);
         object.text("awsRegion", REGION);
         self.write_writer(object)?;
+        if self.is_copy {
+            object.boolean("copied", true);
+        }
         object.object("dynamodb", |object| {
             object.unsigned("ApproximateCreationDateTime", self.created_ms / 1000);
             object.item("Keys", &self.keys)?;

@@ -60,6 +60,8 @@ pub struct Record {
     pub transaction: Option<TransactionInfo>,
     /// Who made the change, if the table asked for that at the time.
     pub writer: Option<Arc<Writer>>,
+    /// Whether it stands for an item that was copied from the table, instead of a change.
+    pub is_copy: bool,
 }
 
 impl Record {
@@ -135,7 +137,22 @@ impl RecordBuilder {
             is_expiry: false,
             transaction: None,
             writer: None,
+            is_copy: false,
         })
+    }
+
+    /// The record that stands for a copied item: an `INSERT` with the whole item, whatever the view type is. `key`: the item key.
+    pub fn copied(
+        &self,
+        sequence_number: SequenceNumber,
+        now_ms: u64,
+        key: &[u8],
+        item: Bytes,
+    ) -> Result<Record, Corrupt> {
+        let inserted =
+            self.record(Cursor::at(sequence_number), now_ms, key, false, None, Some(item.clone()))?;
+        let size_bytes = codec::item_size_encoded(&inserted.keys)? + codec::item_size_encoded(&item)?;
+        Ok(Record { sequence_number, new_image: Some(item), size_bytes, is_copy: true, ..inserted })
     }
 }
 

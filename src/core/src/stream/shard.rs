@@ -46,7 +46,7 @@ pub struct Numbering {
 
 const PER_ORDINAL: u128 = 10_000_000;
 const PER_INDEX: u128 = 1000 * PER_ORDINAL;
-pub(super) const ORDINAL_MAX: u32 = 998;
+pub(crate) const ORDINAL_MAX: u32 = 998;
 const _: () = assert!(
     ENTRY_CHANGES_MAX + TRANSACTION_ITEMS_MAX <= ORDINAL_MAX as usize,
     "three digits hold any place in an entry"
