@@ -564,7 +564,8 @@ fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<
     };
     let steady = if trigger.enabled { "Enabled" } else { "Disabled" };
     let start = match trigger.start {
-        StartingPosition::TrimHorizon => "TRIM_HORIZON",
+        // Lambda has no name for a snapshot, and its SDKs may reject one that they do not know.
+        StartingPosition::TrimHorizon | StartingPosition::Snapshot => "TRIM_HORIZON",
         StartingPosition::Latest => "LATEST",
         StartingPosition::Timestamp(_) => "AT_TIMESTAMP",
     };

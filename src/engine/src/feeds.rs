@@ -17,6 +17,7 @@
 //! Deliberately absent: when a batch is due, how often it is tried and what a response means. That is `delivery`.
 
 mod consumers;
+mod copy;
 mod finish;
 mod indexes;
 mod lag;

@@ -118,6 +118,8 @@ fn shard_out(shard: TriggerShardDescription) -> v1::TriggerShard {
         last_error,
         last_error_millis,
         done: shard.is_done,
+        copying: shard.is_copying,
+        copied_items: shard.copied_items,
     }
 }
 
@@ -171,16 +173,17 @@ fn failure_out(failed: FailedRecord) -> v1::Failure {
 
 /// Parses a starting position; the default is LATEST.
 fn start_in(position: i32, timestamp_ms: Option<u64>) -> Result<StartingPosition, Error> {
-    use v1::StartingPosition::{AtTimestamp, Latest, TrimHorizon, Unspecified};
+    use v1::StartingPosition::{AtTimestamp, Latest, Snapshot, TrimHorizon, Unspecified};
     let invalid = |message: String| Err(Error::Invalid(message));
     match (v1::StartingPosition::try_from(position), timestamp_ms) {
         (Ok(Unspecified | Latest), None) => Ok(StartingPosition::Latest),
         (Ok(TrimHorizon), None) => Ok(StartingPosition::TrimHorizon),
+        (Ok(Snapshot), None) => Ok(StartingPosition::Snapshot),
         (Ok(AtTimestamp), Some(ms)) => Ok(StartingPosition::Timestamp(ms)),
         (Ok(AtTimestamp), None) => {
             invalid("StartingPosition AT_TIMESTAMP needs a StartingTimestampMillis".to_owned())
         }
-        (Ok(Unspecified | Latest | TrimHorizon), Some(_)) => invalid(
+        (Ok(Unspecified | Latest | TrimHorizon | Snapshot), Some(_)) => invalid(
             "StartingTimestampMillis must be given with the StartingPosition AT_TIMESTAMP only".to_owned(),
         ),
         (Err(_), _) => invalid(format!("starting_position has no value {position}")),

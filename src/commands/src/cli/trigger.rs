@@ -1,5 +1,7 @@
 //! `trigger`: functions that are called with the changes of a table. Developing a function locally is in `dev`.
 
+mod copy;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -33,6 +35,7 @@ pub(super) enum Command {
     /// with the same JSON. It is called once without records, to check that it answers.
     #[command(after_help = "Examples:
   watertable trigger create airports http://localhost:8080/hook --name mailer
+  watertable trigger create airports http://localhost:8080/index --from snapshot --wait
   watertable trigger create airports http://localhost:9000/2015-03-31/functions/function/invocations \\
       --from trim-horizon --batch-size 10 --retries 3 --bisect --on-failure table:failures")]
     Create {
@@ -46,9 +49,14 @@ pub(super) enum Command {
         /// Do not call the function to check that it answers.
         #[arg(long)]
         no_test: bool,
-        /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
-        #[arg(long, value_parser = parse_start, default_value = "latest")]
-        from: Start,
+        /// Where to start: latest, trim-horizon, snapshot, a time like 2026-01-31T12:00:00Z, or an age like 5m.
+        ///
+        /// With snapshot, the function first gets the items that the table has, marked as copied, and then every later change.
+        #[arg(long, value_parser = parse_position, default_value = "latest")]
+        from: Position,
+        /// With --from snapshot: show the progress of the copy, and end when the function has all items.
+        #[arg(long, conflicts_with = "paused")]
+        wait: bool,
         /// Deliver nothing until `trigger resume`.
         #[arg(long)]
         paused: bool,
@@ -90,9 +98,9 @@ pub(super) enum Command {
     Rewind {
         #[command(flatten)]
         chosen: Chosen,
-        /// New position: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
-        #[arg(long, value_parser = parse_start)]
-        to: Start,
+        /// New position: latest, trim-horizon, snapshot, a time like 2026-01-31T12:00:00Z, or an age like 5m.
+        #[arg(long, value_parser = parse_position)]
+        to: Position,
     },
     /// List the records that could not be delivered and were saved in the `--on-failure` table.
     #[command(after_help = "Example:\n  watertable trigger failures mailer --output json")]
@@ -137,11 +145,17 @@ pub(super) struct Chosen {
     id: String,
 }
 
-fn position(start: &Start) -> (StartingPosition, Option<u64>) {
-    match start {
-        Start::TrimHorizon => (StartingPosition::TrimHorizon, None),
-        Start::AtTimestamp(ms) => (StartingPosition::AtTimestamp, Some(*ms)),
-        _ => (StartingPosition::Latest, None),
+/// A place in a table's streams, with its time if it is one.
+type Position = (StartingPosition, Option<u64>);
+
+fn parse_position(text: &str) -> Result<Position, String> {
+    if text.eq_ignore_ascii_case("snapshot") {
+        return Ok((StartingPosition::Snapshot, None));
+    }
+    match parse_start(text).map_err(|why| why.replacen("trim-horizon, ", "trim-horizon, snapshot, ", 1))? {
+        Start::TrimHorizon => Ok((StartingPosition::TrimHorizon, None)),
+        Start::AtTimestamp(ms) => Ok((StartingPosition::AtTimestamp, Some(ms))),
+        _ => Ok((StartingPosition::Latest, None)),
     }
 }
 
@@ -200,9 +214,12 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
         ..TriggerChange::default()
     };
     match command {
-        Command::Create { table, target, name, no_test, from, paused, settings } => {
+        Command::Create { table, target, name, no_test, from, wait, paused, settings } => {
             settings.check()?;
-            let (position, timestamp) = position(&from);
+            let (position, timestamp) = from;
+            if wait && position != StartingPosition::Snapshot {
+                return Err(Error::Invalid("--wait needs --from snapshot".to_owned()));
+            }
             let new = NewTrigger {
                 table_name: table.to_string(),
                 target,
@@ -213,9 +230,20 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
                 name: name.unwrap_or_default(),
             };
             let trigger = settings.with_failures_table(&client, client.create_trigger(&new)).await?;
-            show(global.output, &trigger)?;
+            if !wait {
+                show(global.output, &trigger)?;
+            }
             if !no_test && !paused {
                 try_function(&client, &trigger).await;
+            }
+            if wait {
+                return show(global.output, &copy::wait(global.output, &client, &trigger.trigger_id).await?);
+            }
+            if position == StartingPosition::Snapshot {
+                eprintln!(
+                    "`watertable trigger describe {}` shows the progress of the copy.",
+                    trigger.trigger_id
+                );
             }
             Ok(())
         }
@@ -234,7 +262,7 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
             show(global.output, &client.update_trigger(&change(id, true)).await?)
         }
         Command::Rewind { chosen: Chosen { id }, to } => {
-            let (position, timestamp) = position(&to);
+            let (position, timestamp) = to;
             show(global.output, &client.rewind_trigger(&id, position, timestamp).await?)
         }
         Command::Failures(Chosen { id }) => failures(global.output, &client, &id).await,
@@ -279,6 +307,9 @@ fn last_result(trigger: &Trigger) -> String {
 
 /// The largest lag of all shards.
 fn lag(trigger: &Trigger) -> String {
+    if copy::is_running(trigger) {
+        return "copying".to_owned();
+    }
     let lags: Option<Vec<u64>> = trigger.shards.iter().map(|shard| shard.lag_millis).collect();
     lags.map_or_else(|| "?".to_owned(), |lags| time::short_duration(lags.into_iter().max().unwrap_or(0)))
 }
@@ -326,6 +357,7 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
         ("state", state(trigger).to_owned()),
         ("last result", last_result(trigger)),
         ("lag", lag(trigger)),
+        ("snapshot", copy::summary(trigger).unwrap_or_else(|| "-".to_owned())),
         ("batch size", number(settings.batch_size)),
         ("window", time::short_duration(settings.maximum_batching_window_millis.unwrap_or_default())),
         ("parallel", number(settings.parallelization_factor)),
@@ -350,6 +382,8 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
         let optional = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let lag = if shard.done {
             "done".to_owned()
+        } else if shard.copying {
+            "copying".to_owned()
         } else {
             shard.lag_millis.map_or_else(|| "?".to_owned(), time::short_duration)
         };
@@ -379,6 +413,8 @@ fn to_json(trigger: &Trigger) -> Value {
             "lastErrorMillis": shard.last_error_millis,
             "done": shard.done,
             "gap": shard.gap,
+            "copying": shard.copying,
+            "copiedItems": shard.copied_items,
         })
     };
     json!({
@@ -392,6 +428,8 @@ fn to_json(trigger: &Trigger) -> Value {
         "lastResult": trigger.last_result,
         "hasFailures": trigger.has_failures,
         "lostMillis": trigger.lost_millis,
+        "copying": copy::is_running(trigger),
+        "copiedItems": copy::copied_items(trigger),
         "settings": {
             "batchSize": settings.batch_size,
             "maximumBatchingWindowMillis": settings.maximum_batching_window_millis,

@@ -206,11 +206,7 @@ impl Consumer {
         let position = known.map_or(ShardPosition::At(None), |it| ShardPosition::after_entry(it.opened));
         let initial =
             ConsumerShard { epoch: incarnation, owner: None, assignee: None, position, gap_at: None };
-        let last_in = |group| {
-            let is_before = |key: &ShardKey| key.group == group && *key < shard;
-            self.shards.iter().rev().find_map(|(key, state)| is_before(key).then_some(state))
-        };
-        match [shard.group].into_iter().chain(table.ancestors(shard.group)).find_map(last_in) {
+        match table.state_before(shard, &self.shards) {
             Some(ConsumerShard { position: ShardPosition::DoneCopying { after }, epoch, .. }) => {
                 ConsumerShard {
                     // That shard's epoch rose once more when it ended. If it had several owners, an earlier one may have been

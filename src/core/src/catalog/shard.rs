@@ -56,7 +56,8 @@ pub enum Streams {
 }
 
 impl Streams {
-    pub(super) fn contains(self, stream_ms: u64) -> bool {
+    /// Whether a stream is one of these.
+    pub fn contains(self, stream_ms: u64) -> bool {
         match self {
             Self::Only(only) => stream_ms == only,
             Self::Since(first) => stream_ms >= first,
@@ -91,6 +92,19 @@ impl Streams {
 }
 
 impl Table {
+    /// A reader's state in the nearest shard before this one that it has begun: in an earlier stream, or of an ancestor.
+    pub(super) fn state_before<'a, T>(
+        &self,
+        shard: ShardKey,
+        states: &'a BTreeMap<ShardKey, T>,
+    ) -> Option<&'a T> {
+        let last_in = |group| {
+            let is_before = |key: &ShardKey| key.group == group && *key < shard;
+            states.iter().rev().find_map(|(key, state)| is_before(key).then_some(state))
+        };
+        [shard.group].into_iter().chain(self.ancestors(shard.group)).find_map(last_in)
+    }
+
     /// Has a reader begin every shard at its beginning if it is to read some of an ancestor. Its own trim horizon would hide a
     /// gap between them.
     pub fn continue_starts(&self, starts: &mut BTreeMap<ShardKey, ShardStart>) {

@@ -322,6 +322,9 @@ impl Catalog {
     pub(super) fn forget_parent(&mut self, id: TableId, group: GroupId) {
         self.partitions.remove(&group);
         let Some(table) = self.tables.get_mut(&id) else { return };
+        for trigger in self.triggers.values_mut().filter(|trigger| trigger.table == id) {
+            trigger.hand_over_copies(table);
+        }
         match table.parents.remove(&group) {
             Some(older) => table.parents.values_mut().filter(|it| **it == group).for_each(|it| *it = older),
             None => table.parents.retain(|_, parent| *parent != group),

@@ -1,7 +1,11 @@
 use super::*;
 use crate::{
-    catalog::{Command, LeaderReport, Lineage, MoveCommand, StreamStatus, Streams},
-    model::StreamViewType,
+    catalog::{
+        Command, LeaderReport, Lineage, MoveCommand, NewTrigger, ProgressReport, ShardProgress, ShardStart,
+        StartingPosition, StreamStatus, Streams, TriggerCommand,
+    },
+    delivery::{CopyProgress, Settings},
+    model::{StreamViewType, id::TriggerId},
     stream::{Cursor, ShardId},
 };
 
@@ -181,4 +185,35 @@ fn records_from_before_a_raise_into_the_archive_keep_the_local_retention() {
     assert_eq!([499, 500].map(|created_ms| table(&catalog).retention_of(created_ms, 1_000)), [1_000, 9_000]);
     catalog.execute(Command::SetRetention { name: name(), retention_ms: 800, is_long: false, now_ms: 950 });
     assert!(table(&catalog).archiving.has_long_streams, "some records are only in the archive");
+}
+
+#[test]
+fn the_children_continue_a_triggers_copy_even_after_their_parent_is_forgotten() {
+    let (mut catalog, stream_ms) = split();
+    let parent = ShardKey { stream_ms, group: PARENT };
+    catalog.apply(Command::Trigger(TriggerCommand::Create(Box::new(NewTrigger {
+        id: TriggerId(1),
+        table: name(),
+        streams: Streams::Since(stream_ms),
+        target: "http://function".to_owned(),
+        function: None,
+        settings: Settings::default(),
+        enabled: false,
+        start: StartingPosition::Snapshot,
+        starts: [(parent, ShardStart::Copy { from: None, salt: 7 })].into(),
+        now_ms: 9,
+        tags: BTreeMap::new(),
+    }))));
+    let copy = CopyProgress { after: Some("k".into()), sent_to: Some("m".into()), salt: 7 };
+    let progress = ShardProgress { is_done: true, copy: Some(copy.clone()), ..ShardProgress::default() };
+    let report = ProgressReport { id: TriggerId(1), shard: parent, progress };
+    catalog.apply(Command::Trigger(TriggerCommand::Progress(vec![report])));
+    let copies = |catalog: &Catalog| -> Vec<_> {
+        let trigger = &catalog.triggers[&TriggerId(1)];
+        let readable = trigger.readable_shards(table(catalog));
+        readable.into_iter().map(|shard| trigger.progress_in(table(catalog), shard).copy).collect()
+    };
+    assert_eq!(copies(&catalog), [Some(copy.clone()), Some(copy.clone())]);
+    catalog.forget_parent(table(&catalog).id, PARENT);
+    assert_eq!(copies(&catalog), [Some(copy.clone()), Some(copy)]);
 }

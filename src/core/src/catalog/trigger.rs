@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table};
-use crate::delivery::{InvokeProtocol, LaneProgress, Settings, shown_address};
+use crate::delivery::{CopyProgress, InvokeProtocol, LaneProgress, Settings, shown_address};
 use crate::model::{
     TableName, format,
     id::{NodeId, TableId, TriggerId},
@@ -73,6 +73,8 @@ pub enum StartingPosition {
     Latest,
     /// At a time, ms since 1970.
     Timestamp(u64),
+    /// With a copy of the table, followed by the changes after it. Since format 17.
+    Snapshot,
 }
 
 /// A trigger's progress in a shard.
@@ -92,6 +94,13 @@ pub struct ShardProgress {
     pub delivered_ms: Option<u64>,
     /// The last problem.
     pub trouble: Option<Trouble>,
+    /// The copy of the partition's items, until it is complete. If the shard is done before, the next shards continue the copy.
+    /// Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyProgress>,
+    /// How many items were copied in this shard, if it began with a copy. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_items: Option<u64>,
 }
 
 /// A problem of a trigger.
@@ -242,6 +251,13 @@ pub enum ShardStart {
     Horizon,
     /// At a position of the log.
     At(Cursor),
+    /// With a copy of the partition's items. Since format 17.
+    Copy {
+        /// The end of the log when the copy was requested.
+        from: Option<Cursor>,
+        /// See [`CopyProgress::salt`].
+        salt: u64,
+    },
 }
 
 /// A trigger's progress in a shard.
@@ -300,10 +316,29 @@ impl Trigger {
     pub fn progress_in(&self, table: &Table, shard: ShardKey) -> ShardProgress {
         self.shards.get(&shard).cloned().unwrap_or_else(|| {
             let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
-            ShardProgress::starting(
-                known.map_or(ShardStart::Horizon, |it| ShardStart::At(Cursor::after_entry(it.opened))),
-            )
+            let start =
+                known.map_or(ShardStart::Horizon, |known| ShardStart::At(Cursor::after_entry(known.opened)));
+            let before = table.state_before(shard, &self.shards).filter(|before| before.is_done);
+            ShardProgress::starting(start).with_copy(before.and_then(|before| before.copy.clone()))
         })
+    }
+
+    /// Whether a copy is not complete, by the progress in `shards`.
+    pub fn has_items_to_copy(&self) -> bool {
+        self.shards.values().any(|progress| progress.copy.is_some())
+    }
+
+    /// Lists the shards that are to continue a copy, before the shard that tells them so is forgotten.
+    pub(super) fn hand_over_copies(&mut self, table: &Table) {
+        if !self.shards.values().any(|progress| progress.is_done && progress.copy.is_some()) {
+            return;
+        }
+        for shard in self.readable_shards(table) {
+            let progress = self.progress_in(table, shard);
+            if progress.copy.is_some() {
+                self.shards.insert(shard, progress);
+            }
+        }
     }
 
     /// When a batch was last delivered, ms since 1970.
@@ -338,13 +373,27 @@ impl ShardStart {
         match self {
             Self::Horizon => None,
             Self::At(cursor) => Some(cursor),
+            Self::Copy { from, .. } => from,
         }
     }
 }
 
 impl ShardProgress {
     fn starting(start: ShardStart) -> Self {
-        Self { lanes: vec![LaneProgress::at(start.cursor())], ..Self::default() }
+        let copy = match start {
+            ShardStart::Copy { salt, .. } => Some(CopyProgress::new(salt)),
+            ShardStart::Horizon | ShardStart::At(_) => None,
+        };
+        Self { lanes: vec![LaneProgress::at(start.cursor())], ..Self::default() }.with_copy(copy)
+    }
+
+    fn with_copy(self, copy: Option<CopyProgress>) -> Self {
+        Self { copied_items: copy.is_some().then_some(0), copy, ..self }
+    }
+
+    /// Whether items are still to be copied in this shard.
+    pub fn is_copying(&self) -> bool {
+        self.copy.is_some() && !self.is_done
     }
 
     /// The cursor of the slowest lane; `None`: the trim horizon.
@@ -514,6 +563,7 @@ impl Catalog {
         self.triggers.retain(|_, trigger| tables.contains_key(&trigger.table));
         for trigger in self.triggers.values_mut() {
             let Some(table) = tables.get(&trigger.table) else { continue };
+            trigger.hand_over_copies(table);
             trigger.shards.retain(|shard, _| table.stream(shard.stream_ms).is_some());
         }
     }

@@ -23,7 +23,7 @@ use tokio::{sync::mpsc, time::Instant};
 use watertable_core::{
     catalog::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerStart, Join, Outcome, ShardKey,
-        ShardPosition, ShardStart, StartingPosition, StreamStatus, Streams, Table,
+        ShardPosition, ShardStart, StartingPosition, Streams, Table,
     },
     delivery::Filter,
     expression::ast::Projection,
@@ -284,27 +284,18 @@ impl Feeds {
         let (streams, _, view_type) =
             self.node.look_up(|catalog| find_streams(catalog, &options.table, None)).await?;
         check_filter(&options.filter, view_type)?;
-        let is_copied = options.start == ConsumerStart::Snapshot;
         let start = match options.start {
             ConsumerStart::TrimHorizon => StartingPosition::TrimHorizon,
             ConsumerStart::Timestamp(ms) => StartingPosition::Timestamp(ms),
-            // A snapshot needs all changes from now on: they may concern items already copied.
-            ConsumerStart::Latest | ConsumerStart::Snapshot | ConsumerStart::Position => {
-                StartingPosition::Latest
-            }
+            ConsumerStart::Snapshot => StartingPosition::Snapshot,
+            ConsumerStart::Latest | ConsumerStart::Position => StartingPosition::Latest,
         };
-        let is_enabling = |stream| table.stream_status(stream) == StreamStatus::Enabling;
-        if is_copied && table.latest_stream().is_some_and(is_enabling) {
-            // A shard created later would start without a copy of the items that existed before it.
-            return Err(Error::Unavailable("the stream is still being turned on".to_owned()));
-        }
         let starts = self.starts(table, streams, start).await?;
-        let split = table.split_partitions();
-        let position = |shard: ShardKey, start: ShardStart| match is_copied && !split.contains(&shard.group) {
-            true => ShardPosition::Copying { after: None, next: start.cursor() },
-            false => ShardPosition::At(start.cursor()),
+        let position = |start: ShardStart| match start {
+            ShardStart::Copy { from, .. } => ShardPosition::Copying { after: None, next: from },
+            ShardStart::Horizon | ShardStart::At(_) => ShardPosition::At(start.cursor()),
         };
-        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(shard, start))).collect_tree()))
+        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(start))).collect_tree()))
     }
 
     fn saved_positions(&self, table: &Table, options: &OpenConsumer) -> Result<(Streams, Positions), Error> {

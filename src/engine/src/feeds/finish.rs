@@ -138,6 +138,9 @@ impl Feeds {
         let mut has_records = false;
         for shard in closed {
             let progress = Box::new(trigger.progress_in(table, shard));
+            if progress.is_copying() {
+                continue;
+            }
             let rest = self.rest_of(table, shard, progress.cursor()).await;
             has_records |= rest == Rest::Records;
             if rest == Rest::Nothing {

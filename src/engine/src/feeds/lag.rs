@@ -91,7 +91,9 @@ impl Lag {
         }
         let lag = Self::measure(node, table, shard, progress.cursor()).await;
         let tried_ms = progress.oldest_ms.filter(|_| lag.has_gap).map(|ms| node.now_ms().saturating_sub(ms));
-        Self { age_ms: lag.age_ms.max(tried_ms), ..lag }
+        // Items have no age, but a trigger that is still to get some has not caught up.
+        let copying_ms = progress.is_copying().then_some(1).filter(|_| lag.age_ms.is_some());
+        Self { age_ms: lag.age_ms.max(tried_ms).max(copying_ms), ..lag }
     }
 }
 

@@ -35,7 +35,7 @@ use watertable_core::{
 
 use self::{failures::FailedRecord, function::Caller};
 use super::{
-    Error, Feeds,
+    Error, Feeds, copy,
     progress::{decode_position, trigger_reader},
 };
 use crate::node::{LOOKUPS_MAX, Node, ShardRef};
@@ -160,6 +160,7 @@ impl Feeds {
         let (streams, table_now, view_type) =
             self.node.look_up(|catalog| find_streams(catalog, &table, only.as_ref())).await?;
         self.check_settings(&settings, &table, Some(view_type))?;
+        self.check_start(start, &settings)?;
         let starts = self.starts(&table_now, streams, start).await?;
         let (id, now_ms) = (random_id(&self.node), self.node.now_ms());
         let new = NewTrigger {
@@ -227,6 +228,7 @@ impl Feeds {
     ) -> Result<Trigger, Error> {
         let trigger = self.trigger(id).await?;
         let table = self.node.catalog().tables.get(&trigger.table).cloned().ok_or_else(Error::no_table)?;
+        self.check_start(start, &trigger.settings)?;
         let starts = self.starts(&table, trigger.streams, start).await?;
         self.change_trigger(TriggerCommand::Rewind { id, starts, now_ms: self.node.now_ms() }).await?;
         self.trigger(id).await
@@ -237,6 +239,17 @@ impl Feeds {
             Outcome::Trigger(_) | Outcome::Done => Ok(()),
             _ => Err(Error::internal("could not change a trigger", &"unexpected outcome")),
         }
+    }
+
+    fn check_start(&self, start: StartingPosition, settings: &Settings) -> Result<(), Error> {
+        if start != StartingPosition::Snapshot {
+            return Ok(());
+        }
+        if settings.tumbling_ms > 0 {
+            let why = "a trigger with a tumbling window cannot start from a snapshot: copied items belong to no window";
+            return Err(Error::Invalid(why.to_owned()));
+        }
+        self.node.require_format(format::TRIGGER_COPIES, "triggers that start from a snapshot")
     }
 
     fn check_settings(
@@ -277,6 +290,10 @@ impl Feeds {
         if matches!(start, StartingPosition::Timestamp(ms) if ms > self.node.now_ms()) {
             return Err(Error::Invalid("the starting time must not lie in the future".to_owned()));
         }
+        let is_copied = start == StartingPosition::Snapshot;
+        if is_copied {
+            copy::check_stream(table, streams)?;
+        }
         let locate = |shard: ShardKey| async move {
             let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
             let partition = ShardRef::Partition(shard.group);
@@ -286,7 +303,10 @@ impl Feeds {
                     .locate_on_leader(shard.group, shard.stream_ms, Start::TrimHorizon)
                     .await
                     .map(Some),
-                StartingPosition::Latest => self.node.locate(&arn, partition, Start::Latest).await,
+                // A snapshot needs all changes from now on: they may concern items that are already copied.
+                StartingPosition::Latest | StartingPosition::Snapshot => {
+                    self.node.locate(&arn, partition, Start::Latest).await
+                }
                 StartingPosition::Timestamp(ms) => {
                     self.node.locate(&arn, partition, Start::Timestamp(ms)).await
                 }
@@ -299,6 +319,9 @@ impl Feeds {
         let lookups: Vec<_> = streams.shards(table).map(locate).collect();
         let mut starts = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).try_collect().await?;
         table.continue_starts(&mut starts);
+        if is_copied {
+            copy::add_copies(table, &mut starts, self.node.random());
+        }
         Ok(starts)
     }
 }
@@ -423,7 +446,12 @@ impl Feeds {
             Err(error) => return Verdict::Failed(CallFailure::new(error.to_string())),
         };
         let parcel = |failed: &FailedRecord| {
-            Some(LaneRecord { number: failed.number?, created_ms: 0, event: failed.record.clone().into() })
+            Some(LaneRecord {
+                number: failed.number?,
+                created_ms: 0,
+                event: failed.record.clone().into(),
+                is_copy: failed.is_copy(),
+            })
         };
         let parcels = batch.iter().filter_map(parcel).collect();
         let turn = turn::acquire(self, caller.limit()).await;

@@ -76,8 +76,13 @@ pub enum Phase {
 pub fn authorize_member(caller: &Guarded, table: &TableName, copies: bool) -> Result<(), Error> {
     caller.authorize_table(table)?;
     caller.authorize_records(table)?;
+    if copies { authorize_copy(caller, table) } else { Ok(()) }
+}
+
+/// Authorizes a start from a snapshot, which reads all items of a table.
+pub(super) fn authorize_copy(caller: &Guarded, table: &TableName) -> Result<(), Error> {
     let scan = || Some(ItemAccess { is_scan: true, select: Some("ALL_ATTRIBUTES"), ..ItemAccess::default() });
-    if copies { caller.authorize_items(Verb::Scan, table, None, &scan) } else { Ok(()) }
+    caller.authorize_items(Verb::Scan, table, None, &scan)
 }
 
 /// Joins a consumer as a member.

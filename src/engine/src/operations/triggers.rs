@@ -15,7 +15,7 @@ use watertable_core::{
     tree::CollectTree,
 };
 
-use super::tables;
+use super::{consumers::authorize_copy, tables};
 use crate::{
     feeds::{FailedRecord, LOST, Lag, RedriveResult, TriggerDefinition},
     guard::{Guarded, Verb},
@@ -48,6 +48,12 @@ pub(crate) fn authorize_source(caller: &Guarded, trigger: &Trigger) -> Result<()
     )
 }
 
+/// Authorizes reading all items of a trigger's table.
+fn authorize_items(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
+    let stream = source(&caller.node().catalog(), trigger).ok_or_else(Error::no_table)?;
+    authorize_copy(caller, &stream.table)
+}
+
 /// Authorizes writing to the table that keeps what a trigger gives up. Its partition key is the trigger's id.
 fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Error> {
     let Some(Destination::Table(table)) = &settings.on_failure else { return Ok(()) };
@@ -72,6 +78,9 @@ fn check_complete(target: Option<&String>, settings: &Settings) -> Result<(), Er
 /// Creates a trigger.
 pub async fn start(caller: &Guarded, new: TriggerDefinition) -> Result<Trigger, Error> {
     caller.authorize_records(&new.table)?;
+    if new.start == StartingPosition::Snapshot {
+        authorize_copy(caller, &new.table)?;
+    }
     authorize_destination(caller, &new.settings)?;
     check_complete(Some(&new.target), &new.settings)?;
     let trigger = caller.feeds().create_trigger(new).await?;
@@ -106,6 +115,13 @@ pub async fn change(
             "the trigger has headers: for another host, give them again, or remove them".to_owned(),
         ));
     }
+    // Items that are still to be copied would go to the new address.
+    if (target.is_some() || to.on_failure != trigger.settings.on_failure)
+        && trigger.has_items_to_copy()
+        && caller.feeds().with_progress(trigger.clone()).await.has_items_to_copy()
+    {
+        authorize_items(caller, &trigger)?;
+    }
     let change = (to != trigger.settings).then_some(SettingsChange { from: trigger.settings, to });
     caller.feeds().update_trigger(trigger.id, target, change, enabled).await
 }
@@ -132,6 +148,10 @@ pub struct TriggerShardDescription {
     pub trouble: Option<Trouble>,
     pub lag: Lag,
     pub is_done: bool,
+    /// Whether items are still to be copied.
+    pub is_copying: bool,
+    /// How many items were copied; `None`: the shard did not begin with a copy.
+    pub copied_items: Option<u64>,
 }
 
 /// The latest result of a trigger, in Lambda's words.
@@ -230,6 +250,8 @@ async fn describe_shard(
         id: shard.id(),
         node: progress.node,
         number: next.map(|at| catalog.numbering(shard.stream_ms, shard.group).number(at.index, at.ordinal)),
+        is_copying: progress.is_copying(),
+        copied_items: progress.copied_items,
         trouble: progress.trouble,
         lag,
         is_done: progress.is_done,
@@ -335,7 +357,11 @@ pub async fn rewind(
     text: &str,
     start: StartingPosition,
 ) -> Result<TriggerDescription, Error> {
-    let trigger = caller.feeds().rewind_trigger(find(caller, text).await?.id, start).await?;
+    let trigger = find(caller, text).await?;
+    if start == StartingPosition::Snapshot {
+        authorize_items(caller, &trigger)?;
+    }
+    let trigger = caller.feeds().rewind_trigger(trigger.id, start).await?;
     Ok(describe(caller, trigger).await)
 }
 

@@ -31,7 +31,7 @@ use watertable_core::{
 use super::{OpenConsumer, demand::Delivery, in_flight::InFlight, position::AFTER_GAP};
 use crate::node::log_reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard};
 use crate::{
-    feeds::Error,
+    feeds::{Error, copy},
     node::{CopyPage, CopyRequest, LoggedChange, Node, PAGE_BYTES, project},
 };
 
@@ -277,11 +277,7 @@ impl OwnedShard {
         let waits_for_records = if is_pulled { self.is_drained } else { self.is_idle };
         let request = match (self.reader.position(), &self.copied) {
             (ShardPosition::Copying { after, next }, None) => {
-                // If an entry was sent in part, the copy must include all of it.
-                let at_least = next.map_or(0, |next| next.index.saturating_sub(u64::from(next.ordinal == 0)));
-                // Changes before the shard was opened are in no record, so the copy must include them.
-                let at_least = at_least.max(self.opened);
-                ReadRequest::Copy(CopyRequest { after: after.clone(), items_max: limit, min_index: at_least })
+                ReadRequest::Copy(copy::page_request(after.clone(), *next, self.opened, limit))
             }
             (ShardPosition::Copying { .. }, Some(_)) => {
                 ReadRequest::Changes(self.reader.request(limit, false)?)
@@ -380,13 +376,10 @@ impl OwnedShard {
         } else {
             ShardPosition::Copying { after: last, next }
         };
-        let projection = RecordBuilder { view_type: StreamViewType::NewImage, ..self.projection.clone() };
-        let cursor = Cursor { index: copied.index, ordinal: 0 };
-        let sequence_number = projection.numbering.before(Cursor::after_entry(copied.index));
+        let sequence_number = self.projection.numbering.before(Cursor::after_entry(copied.index));
         let mut records = VecDeque::new();
         for (key, item) in copied.items {
-            let record = projection.record(cursor, now_ms, item_key(&key), false, None, Some(item))?;
-            let record = Record { sequence_number, ..record };
+            let record = self.projection.copied(sequence_number, now_ms, item_key(&key), item)?;
             let record = self.filtered(record, StreamViewType::NewImage, options)?;
             records.extend(record.map(|record| (RecordEnd::Item(key), record)));
         }

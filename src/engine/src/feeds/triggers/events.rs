@@ -1,12 +1,13 @@
-//! Turns changes into the events that a trigger's function receives.
+//! Turns changes and copied items into the events that a trigger's function receives.
 
 use watertable_core::{
-    delivery::{Filter, Identity, LaneRecord, RecordFormat, Subject},
-    model::Corrupt,
-    stream::{Cursor, RecordBuilder},
+    delivery::{CopyProgress, Filter, Identity, ItemPage, LaneRecord, RecordFormat, Subject},
+    model::{Corrupt, StreamViewType},
+    partition::item_key,
+    stream::{Cursor, Record, RecordBuilder},
 };
 
-use crate::node::{LoggedChange, project};
+use crate::node::{CopyPage, LoggedChange, project};
 
 /// How the changes of one shard become events.
 pub(crate) struct Events {
@@ -37,15 +38,43 @@ impl Events {
         Ok(())
     }
 
+    /// Makes the events of copied items. Errors: an item does not decode.
+    pub(crate) fn items(
+        &self,
+        page: CopyPage,
+        copy: &CopyProgress,
+        now_ms: u64,
+    ) -> Result<ItemPage, Corrupt> {
+        let mut keys = Vec::with_capacity(page.items.len());
+        let mut records = Vec::new();
+        for ((key, item), ordinal) in page.items.into_iter().zip(0..) {
+            let number = self.projection.numbering.number(page.index, ordinal);
+            let record = self.projection.copied(number, now_ms, item_key(&key), item)?;
+            let record = Record { event_id: copy.event_id(item_key(&key)), ..record };
+            records.extend(self.event(&record, StreamViewType::NewImage)?);
+            keys.push(key);
+        }
+        Ok(ItemPage { index: page.index, keys, records, is_last: page.is_last })
+    }
+
     fn parcel(&self, change: LoggedChange) -> Result<Option<LaneRecord>, Corrupt> {
-        let record = project(&self.projection, change)?;
-        let (view_type, stream_arn) = (self.projection.view_type, self.stream_arn.as_str());
+        self.event(&project(&self.projection, change)?, self.projection.view_type)
+    }
+
+    /// `None`: the record does not pass the filter.
+    fn event(&self, record: &Record, view_type: StreamViewType) -> Result<Option<LaneRecord>, Corrupt> {
+        let stream_arn = self.stream_arn.as_str();
         let identity = record.is_expiry.then_some(Identity::TIME_TO_LIVE);
-        if !self.filter.matches(&Subject { record: &record, view_type, stream_arn, identity })? {
+        if !self.filter.matches(&Subject { record, view_type, stream_arn, identity })? {
             return Ok(None);
         }
-        let event = self.format.event(&record, view_type, stream_arn)?;
-        Ok(Some(LaneRecord { number: record.sequence_number, created_ms: record.created_ms, event }))
+        let event = self.format.event(record, view_type, stream_arn)?;
+        Ok(Some(LaneRecord {
+            number: record.sequence_number,
+            created_ms: record.created_ms,
+            event,
+            is_copy: record.is_copy,
+        }))
     }
 }
 
@@ -55,8 +84,7 @@ mod tests {
 
     use super::*;
     use watertable_core::model::{
-        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, StreamViewType, codec,
-        id::GroupId,
+        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, codec, id::GroupId,
     };
 
     #[test]

@@ -28,6 +28,8 @@ use crate::{
 pub const PARTITION_KEY: &str = "TriggerId";
 /// The sort key: when the record was written (ms since 1970), its shard and its sequence number.
 pub const SORT_KEY: &str = "FailureId";
+/// What follows the sequence number in the sort key of a copied item, because a change may have the same number.
+const COPY_SUFFIX: &str = "-copy";
 /// Most bytes of a record's JSON in one item. A longer record continues in further items.
 const PART_BYTES: usize = 300 * 1024;
 /// Most writes in flight at once.
@@ -145,6 +147,11 @@ impl FailedRecord {
             target: text("Target").unwrap_or_default(),
             parts: 1,
         })
+    }
+
+    /// Whether the record stands for a copied item.
+    pub(super) fn is_copy(&self) -> bool {
+        self.failure_id.ends_with(COPY_SUFFIX)
     }
 
     /// The name of the table whose change it is.
@@ -312,7 +319,8 @@ fn items(id: TriggerId, trigger_name: Option<&str>, given_up: &DiscardReport<'_>
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let mut items = Vec::with_capacity(given_up.batch.records.len());
     for parcel in &given_up.batch.records {
-        let failure_id = format!("{:013}-{}-{}", parcel.created_ms, given_up.shard, parcel.number);
+        let suffix = if parcel.is_copy { COPY_SUFFIX } else { "" };
+        let failure_id = format!("{:013}-{}-{}{suffix}", parcel.created_ms, given_up.shard, parcel.number);
         let record = String::from_utf8_lossy(&parcel.event);
         for (index, part) in parts(&record).into_iter().enumerate() {
             let mut pairs = vec![

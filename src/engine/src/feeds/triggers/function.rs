@@ -210,8 +210,9 @@ impl Caller {
         let Some(last) = batch.records.last() else { return Vec::new() };
         let mut numbers =
             batch.records.iter().map(|parcel| parcel.number.to_string()).collect::<Vec<_>>().join(" ");
-        // Two recoveries from the same state give out the same numbers, but the events have different ids.
-        if self.is_forked && last.number.generation > 0 {
+        // Two recoveries from the same state give out the same numbers, and a copied item may have the number of a change. But
+        // the events have different ids.
+        if last.is_copy || (self.is_forked && last.number.generation > 0) {
             numbers += &format!(" {}", xxh3_128(&last.event));
         }
         let name = format!(

@@ -8,10 +8,11 @@ use watertable_core::{
     stream::Cursor,
 };
 
+use super::memory::Reservation;
 use crate::{
     feeds::Error,
     node::{
-        LoggedChange,
+        CopyPage, CopyRequest, LoggedChange,
         log_reader::{LocalShard, Page, PageRequest},
     },
 };
@@ -21,6 +22,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const SMALL_PAGE_BYTES: usize = 64 * 1024;
 /// About what the event of a change has besides the key and the images, bytes.
 const EVENT_OVERHEAD_BYTES: usize = 600;
+
+/// The result of a read, with the memory that was reserved for it.
+pub(super) enum Read {
+    /// There is no reservation if the delivery had caught up, and has waited for the next changes.
+    Changes(Option<Reservation>, ChangesRead),
+    Items(Reservation, Result<CopyPage, Error>),
+}
 
 /// The result of a read of changes.
 pub(super) struct ChangesRead {
@@ -63,10 +71,24 @@ impl ChangesRead {
         2 * self.stored_bytes() + EVENT_OVERHEAD_BYTES * self.changes().len()
     }
 
+    /// Whether the log had no entry after the place where the read began.
+    pub(super) fn is_at_same_place(&self) -> bool {
+        self.page.as_ref().is_ok_and(|page| page.next.is_some() && page.next == self.from)
+    }
+
     /// Whether more changes may be waiting in the log.
     pub(super) fn is_large(&self) -> bool {
         self.stored_bytes() > SMALL_PAGE_BYTES || self.changes().len() >= RECORDS_PER_PAGE_MAX
     }
+}
+
+/// Reads a page of items. Pauses if they are unavailable, so that the read is not repeated at once.
+pub(super) async fn read_items(source: &LocalShard, request: CopyRequest) -> Result<CopyPage, Error> {
+    let page = source.node.copy_local_items(&source.replica, request).await;
+    if page.as_ref().is_err_and(Error::is_unavailable) {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    page
 }
 
 /// Reads the oldest records that are left, and has the catalog note the loss before the delivery moves on.

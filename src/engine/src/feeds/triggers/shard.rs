@@ -13,12 +13,15 @@
 //!   if they have a turn (`turn`);
 //! - the shard is closed and everything is delivered.
 //!
+//! A delivery that begins with a copy of the partition's items lets a `delivery::Copier` steer its lanes and its reads.
+//!
 //! What it holds in memory counts against the node's budget (`memory`).
 //!
 //! If the shard needs more delivery, `triggers` starts it again.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, OptionFuture},
@@ -31,11 +34,11 @@ use watertable_core::{
         TriggerCommand, Trouble,
     },
     delivery::{
-        Batch, CallFailure, DiscardReason, DiscardReport, Lane, LaneAction, LaneProgress, LaneSettings,
-        ShortLived, Verdict, shown_address,
+        Batch, CallFailure, Copier, CopyNeed, CopyStep, DiscardReason, DiscardReport, ITEMS_PER_PAGE_MAX,
+        Lane, LaneAction, LaneProgress, LaneSettings, ShortLived, Verdict, lane_of, shown_address,
     },
     model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
-    partition::{Control, table_and_hash},
+    partition::Control,
     stream::{Cursor, RecordBuilder},
 };
 use watertable_runtime::{finished, reached};
@@ -44,18 +47,18 @@ use super::{
     LOST,
     events::Events,
     function::Caller,
-    memory::{Account, Reservation},
+    memory::Account,
     random_id,
-    read::ChangesRead,
+    read::{ChangesRead, Read, read_items},
     turn::{self, Turn},
 };
 use crate::node::log_reader::{LocalShard, LogReader, Page};
 use crate::{
     feeds::{
-        Error, Feeds,
+        Error, Feeds, copy,
         progress::{decode_position, encode_checkpoint, trigger_reader},
     },
-    node::{Node, Replica},
+    node::{CopyPage, Node, Replica},
 };
 
 /// Bytes of events waiting in all lanes at which reading pauses. Our own limit.
@@ -96,13 +99,6 @@ enum Validity {
     Revoked,
 }
 
-/// The result of a read.
-struct Read {
-    /// The memory that was reserved for it. Absent if the delivery had caught up, and has waited for the next changes.
-    reservation: Option<Reservation>,
-    changes: ChangesRead,
-}
-
 /// The delivery of one shard to one trigger's function.
 pub(crate) struct Delivery {
     feeds: Feeds,
@@ -115,6 +111,12 @@ pub(crate) struct Delivery {
     events: Events,
     revision: u64,
     lanes: Vec<Lane>,
+    /// Present until the partition's items are copied, if the trigger began with a copy.
+    copier: Option<Copier>,
+    /// The log index at which the shard was opened.
+    opened: u64,
+    /// How many items were copied, once the copy has ended.
+    copied_items: Option<u64>,
     memory: Account,
     /// Whether the next read may find many changes, so that it needs a reservation.
     is_behind: bool,
@@ -194,7 +196,7 @@ impl Delivery {
         let trigger = Trigger { target, settings, ..listed.clone() };
         let caller = Caller::new(feeds.node.http(), &trigger, table, shard.id(), progress.rewinds())?;
         let rules = LaneSettings::new(&trigger.settings, table.retention_ms).with_outage(caller.outage_ms());
-        let lanes = lanes(&rules, &progress.lanes, trigger.settings.parallel as usize);
+        let (copier, lanes) = lanes(rules, &progress, trigger.settings.parallel as usize);
         tracing::info!(trigger = %id, table = %table.label(feeds.node.is_encrypted()), group = shard.group.0, epoch = progress.epoch, "delivery started");
         let projection = RecordBuilder {
             group: partition.group,
@@ -219,6 +221,9 @@ impl Delivery {
             is_behind: true,
             request_ids: BTreeMap::new(),
             lanes,
+            copier,
+            copied_items: progress.copied_items,
+            opened: stream.shards.get(&shard.group).map_or(0, |known| known.opened),
             is_blocked: false,
             reading: None,
             unstored: Vec::new(),
@@ -359,13 +364,36 @@ impl Delivery {
         }
     }
 
-    /// Runs the next step of every lane, and reads more if they have capacity. Returns when a lane has more to do, ms since
-    /// 1970.
+    /// Runs the next step of every lane, and reads more if they have capacity. Returns when there is more to do, ms since 1970.
     fn advance(&mut self) -> Option<u64> {
         let now_ms = self.feeds.node.certain_ms();
         let is_tight = self.memory.is_tight();
+        let mut wake_ms = self.advance_lanes(is_tight, now_ms);
+        while self.advance_copy(is_tight, now_ms) {
+            wake_ms = self.advance_lanes(is_tight, now_ms);
+        }
+        let (_, event_bytes) = self.waiting();
+        let page_bytes = self.copier.as_ref().map_or(0, Copier::waiting_bytes);
+        self.memory.settle(memory_for(event_bytes + page_bytes));
+        if self.reading.is_some() {
+            return wake_ms;
+        }
+        match self.copier.as_ref().map(|copier| copier.need(&self.lanes, now_ms)) {
+            None => self.read_changes(|_| true, is_tight, now_ms),
+            Some(CopyNeed::Changes(end)) => {
+                self.read_changes(|lane| end.is_none() || lane.next_read() < end, is_tight, now_ms)
+            }
+            Some(CopyNeed::RestOfBatches) => self.read_changes(Lane::wants_more, is_tight, now_ms),
+            Some(CopyNeed::Items { after, read_to }) => self.read_items(after, read_to, is_tight),
+            Some(CopyNeed::Nothing(until_ms)) => return wake_ms.into_iter().chain(until_ms).min(),
+        }
+        wake_ms
+    }
+
+    fn advance_lanes(&mut self, is_tight: bool, now_ms: u64) -> Option<u64> {
         let has_capacity = self.has_capacity();
-        let short_lived = self.short_lived();
+        let holds_items = self.copier.as_ref().is_some_and(Copier::is_sending);
+        let short_lived = self.short_lived().filter(|_| !holds_items);
         let mut wake_ms: Option<u64> = None;
         for index in 0..self.lanes.len() {
             self.lanes[index].set_short_lived(short_lived);
@@ -382,16 +410,31 @@ impl Delivery {
                 }
                 LaneAction::Wait(None) | LaneAction::Done => {}
             }
-            if is_tight {
+            if is_tight && !holds_items {
                 self.lanes[index].shed(now_ms);
             }
         }
-        let (_, event_bytes) = self.waiting();
-        self.memory.settle(memory_for(event_bytes));
-        if self.reading.is_none() {
-            self.read(has_capacity, is_tight, now_ms);
-        }
         wake_ms
+    }
+
+    /// Lets the copy go to its next stage. Returns whether the lanes are new.
+    fn advance_copy(&mut self, is_tight: bool, now_ms: u64) -> bool {
+        let Some(copier) = &mut self.copier else { return false };
+        let step = copier.advance(&mut self.lanes, is_tight, now_ms);
+        if step == CopyStep::Unchanged {
+            return false;
+        }
+        assert!(self.calls.is_empty() && self.queued.is_empty(), "lanes are replaced only while they rest");
+        // What is being read was meant for the former lanes.
+        self.reading = None;
+        self.request_ids.clear();
+        if step == CopyStep::Ended {
+            let (_, items, _) = copier.progress(&self.lanes);
+            tracing::info!(trigger = %self.caller.id, group = self.shard.group.0, items, "the items of a partition are copied");
+            self.copied_items = Some(items);
+            self.copier = None;
+        }
+        true
     }
 
     /// The number of records in all lanes, and the bytes of their events.
@@ -419,38 +462,79 @@ impl Delivery {
         Some(ShortLived { last_index, retention_ms: self.feeds.node.local_retention_ms() })
     }
 
-    /// Starts a read for the lane that is furthest behind among those that want records.
-    fn read(&mut self, has_capacity: bool, is_tight: bool, now_ms: u64) {
-        let wants_records =
-            |lane: &&Lane| lane.wants_records(!is_tight, now_ms) && (has_capacity || lane.wants_more());
+    /// How many records to read at most. While memory is tight, what is beyond the next batches would only be shed.
+    fn records_max(&self, page_max: usize, is_tight: bool) -> usize {
+        let next_batches = self.caller.settings.batch_size as usize * self.lanes.len();
+        if is_tight { next_batches.min(page_max) } else { page_max }
+    }
+
+    fn read_pause(&self) -> Duration {
+        if self.is_blocked { BLOCKED_RETRY_DELAY } else { Duration::ZERO }
+    }
+
+    fn source(&self) -> LocalShard {
+        LocalShard { node: self.feeds.node.clone(), replica: self.replica.clone(), shard: self.shard }
+    }
+
+    /// Starts a read for the lane that is furthest behind among those that may read and want records.
+    fn read_changes(&mut self, may_read: impl Fn(&Lane) -> bool, is_tight: bool, now_ms: u64) {
+        let has_capacity = self.has_capacity();
+        let wants_records = |lane: &&Lane| {
+            may_read(lane) && lane.wants_records(!is_tight, now_ms) && (has_capacity || lane.wants_more())
+        };
         let Some(from) = self.lanes.iter().filter(wants_records).map(Lane::next_read).min() else {
             // Changes gather in the log meanwhile.
             self.is_behind = true;
             return;
         };
-        // While memory is tight, what is beyond the next batches would only be shed.
-        let next_batches = self.caller.settings.batch_size as usize * self.lanes.len();
-        let records_max =
-            if is_tight { next_batches.min(RECORDS_PER_PAGE_MAX) } else { RECORDS_PER_PAGE_MAX };
+        // A copy must not wait for new changes.
+        self.is_behind |= self.copier.is_some();
         let reader = LogReader::new(ShardPosition::At(from));
+        let records_max = self.records_max(RECORDS_PER_PAGE_MAX, is_tight);
         let Some(request) = reader.request(records_max, !self.is_behind) else { return };
 
-        let has_part_of_batch = self.memory.is_in_use() && self.lanes.iter().any(Lane::wants_more);
-        let reserving =
-            self.is_behind.then(|| self.memory.reserve_read(self.is_failing(), has_part_of_batch));
-        let source =
-            LocalShard { node: self.feeds.node.clone(), replica: self.replica.clone(), shard: self.shard };
-        let pause = if self.is_blocked { BLOCKED_RETRY_DELAY } else { Duration::ZERO };
+        // The delivery cannot give back a part of a batch, or a page of items, before it has read more.
+        let holds_page = self.copier.as_ref().is_some_and(|copier| copier.waiting_bytes() > 0);
+        let may_overdraw = self.memory.is_in_use() && (holds_page || self.lanes.iter().any(Lane::wants_more));
+        let reserving = self.is_behind.then(|| self.memory.reserve_read(self.is_failing(), may_overdraw));
+        let source = self.source();
+        let pause = self.read_pause();
         let id = self.caller.id;
+        let is_copying = self.copier.is_some();
         let read = async move {
             tokio::time::sleep(pause).await;
             let reservation = OptionFuture::from(reserving).await;
-            Read { reservation, changes: ChangesRead::send(&source, request, id).await }
+            let changes = ChangesRead::send(&source, request, id).await;
+            if is_copying && changes.is_at_same_place() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Read::Changes(reservation, changes)
         };
         self.reading = Some(read.boxed());
     }
 
-    fn on_read(&mut self, Read { reservation, changes }: Read) {
+    fn read_items(&mut self, after: Option<Bytes>, read_to: Option<Cursor>, is_tight: bool) {
+        let request =
+            copy::page_request(after, read_to, self.opened, self.records_max(ITEMS_PER_PAGE_MAX, is_tight));
+        let reserving = self.memory.reserve_read(self.is_failing(), false);
+        let source = self.source();
+        let pause = self.read_pause();
+        let read = async move {
+            tokio::time::sleep(pause).await;
+            let reservation = reserving.await;
+            Read::Items(reservation, read_items(&source, request).await)
+        };
+        self.reading = Some(read.boxed());
+    }
+
+    fn on_read(&mut self, read: Read) {
+        let (reservation, changes) = match read {
+            Read::Changes(reservation, changes) => (reservation, changes),
+            Read::Items(reservation, page) => {
+                self.memory.add(reservation);
+                return self.on_items(page);
+            }
+        };
         self.is_behind = changes.is_large();
         match reservation {
             Some(reservation) => self.memory.add(reservation),
@@ -464,8 +548,25 @@ impl Delivery {
         self.on_changes(changes);
     }
 
+    fn on_items(&mut self, page: Result<CopyPage, Error>) {
+        let copier = self.copier.as_mut().expect("only a copy reads items");
+        match page {
+            Ok(page) if page.is_sealed => copier.on_sealed(),
+            Ok(page) => {
+                let (copy, ..) = copier.progress(&self.lanes);
+                match self.events.items(page, &copy, self.feeds.node.now_ms()) {
+                    Ok(page) => copier.on_page(page),
+                    Err(error) => return self.block(&format!("an item does not decode: {error}")),
+                }
+            }
+            Err(error) if error.is_unavailable() => return,
+            Err(_) => return self.block("the items could not be read"),
+        }
+        self.is_blocked = false;
+    }
+
     fn on_changes(&mut self, ChangesRead { from, started_ms, has_gap, page }: ChangesRead) {
-        let Page { records: changes, next } = match page {
+        let Page { records: mut changes, mut next } = match page {
             Ok(page) => page,
             Err(error) if error.is_unavailable() => return,
             Err(_) => return self.block("the log could not be read"),
@@ -478,6 +579,14 @@ impl Delivery {
         let drained_ms = changes.last().map_or(started_ms, |change| change.now_ms);
         let now_ms = self.feeds.node.certain_ms();
         self.has_read |= !changes.is_empty();
+        if let Some(copier) = &self.copier {
+            if let Some(end) = copier.changes_end() {
+                changes.retain(|change| change.index < end.index);
+                next = Some(next.map_or(end, |next| next.min(end)));
+            }
+            // The other changes are part of the items that are still to be copied.
+            changes.retain(|change| copier.has_sent(&change.key));
+        }
         // A lane that has shed earlier records would skip them if it took this page.
         let mut readers: Vec<Option<&mut Lane>> =
             self.lanes.iter_mut().map(|lane| Some(lane).filter(|lane| lane.next_read() >= from)).collect();
@@ -515,6 +624,11 @@ impl Delivery {
     /// Lets the batches whose bounds are stored wait for a turn.
     fn queue_stored(&mut self) {
         let (stored, current) = (&self.stored.lanes, &self.current.lanes);
+        // After a failover, the function must get the changes of every item that it may have.
+        let sent_to = |progress: &ShardProgress| progress.copy.as_ref().map(|copy| copy.sent_to.clone());
+        if sent_to(&self.stored) != sent_to(&self.current) {
+            return;
+        }
         let is_stored = |pending: &mut PendingBatch| {
             stored.get(pending.lane).is_some_and(|lane| lane.has_same_batch(&current[pending.lane]))
         };
@@ -622,11 +736,19 @@ impl Delivery {
 
     /// Publishes the progress, if it has changed.
     fn publish_progress(&mut self) {
+        let (copy, copied_items, lanes) =
+            match self.copier.as_ref().map(|copier| copier.progress(&self.lanes)) {
+                Some((copy, items, lanes)) => (Some(copy), Some(items), lanes),
+                None => (None, self.copied_items, self.lanes.iter().map(Lane::progress).collect()),
+            };
+        let has_items_left = self.copier.as_ref().is_some_and(|copier| !copier.is_sealed());
         let progress = ShardProgress {
             epoch: self.current.epoch,
             node: self.current.node,
-            lanes: self.lanes.iter().map(Lane::progress).collect(),
-            is_done: self.lanes.iter().all(Lane::is_done),
+            lanes,
+            copy,
+            copied_items,
+            is_done: !has_items_left && self.lanes.iter().all(Lane::is_done),
             oldest_ms: self.lanes.iter().filter_map(Lane::oldest_ms).min(),
             delivered_ms: self.delivered_ms,
             trouble: self.trouble.clone(),
@@ -643,19 +765,18 @@ fn memory_for(event_bytes: usize) -> usize {
     2 * event_bytes
 }
 
-/// Creates `count` lanes that continue from the stored progress.
-fn lanes(rules: &LaneSettings, stored: &[LaneProgress], count: usize) -> Vec<Lane> {
-    let lane = |index: usize| {
-        let stored = if stored.len() == count { stored.get(index) } else { stored.first() };
-        Lane::new(*rules, stored.cloned().unwrap_or_default())
+/// Creates `count` lanes that continue from the stored progress, and the copier if items are still to be copied.
+fn lanes(rules: LaneSettings, stored: &ShardProgress, count: usize) -> (Option<Copier>, Vec<Lane>) {
+    let of_lane = |index: usize| {
+        let lane = if stored.lanes.len() == count { stored.lanes.get(index) } else { stored.lanes.first() };
+        lane.cloned().unwrap_or_default()
     };
-    (0..count).map(lane).collect()
-}
-
-/// The lane of a stored key, chosen by the hash of its partition key.
-fn lane_of(stored_key: &[u8], lanes: usize) -> usize {
-    let hash = table_and_hash(stored_key).map_or(0, |(_, hash)| hash);
-    (hash % lanes as u64) as usize
+    let places: Vec<LaneProgress> = (0..count).map(of_lane).collect();
+    let Some(copy) = stored.copy.clone() else {
+        return (None, places.into_iter().map(|place| Lane::new(rules, place)).collect());
+    };
+    let (copier, lanes) = Copier::new(rules, copy, stored.copied_items.unwrap_or(0), places);
+    (Some(copier), lanes)
 }
 
 /// The trigger's current settings, and its position in a shard by the catalog. First makes sure that this node's catalog
@@ -732,7 +853,7 @@ fn store_delay(stored: &ShardProgress, current: &ShardProgress, has_read: bool) 
     }
     let has_called = (stored.delivered_ms, stored.is_done, tries(stored))
         != (current.delivered_ms, current.is_done, tries(current));
-    match has_called {
+    match has_called || stored.copy != current.copy {
         true => Some(CHECKPOINT_DELAY),
         false => (has_read && stored != current).then_some(FILTERED_CHECKPOINT_DELAY),
     }
