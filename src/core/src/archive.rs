@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `FOLDER/cluster` | nothing: it marks the store as this cluster's |
 //! | `FOLDER/tables/VERSION`, `FOLDER/backups/VERSION` | a manifest (`model::format`); the highest version counts |
-//! | `FOLDER/HISTORY/GROUP/log/LAST-FIRST-STAMP-COVERED` | a chunk: the entries with changes among `FIRST..=LAST` |
+//! | `FOLDER/HISTORY/GROUP/log/LAST-FIRST-STAMP-COVERED` | a chunk: the entries with changes or checkpoints among `FIRST..=LAST` |
 //! | `FOLDER/HISTORY/GROUP/base/START-ATTEMPT-PAGE` | a page of a base: items, in the order of their keys |
 //!
 //! A chunk is a series of index (8 bytes), length (4) and entry (`partition::entry`). A page is a series of length (4) and

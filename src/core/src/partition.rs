@@ -61,6 +61,7 @@ mod calls;
 mod capacity;
 mod collection;
 mod decision;
+mod due;
 pub mod entry;
 mod error;
 mod evaluate;
@@ -79,6 +80,7 @@ mod view;
 mod weights;
 mod write;
 
+pub use crate::model::id::DueTicket;
 pub use crate::model::index::{Expiry, Index, IndexLocation, Indexes};
 pub use apply::{ApplyOutcome, ShardState, State, record_calls};
 pub use attempt::{StepContext, TransactionAttempt};
@@ -86,6 +88,7 @@ pub use calls::RecentCalls;
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{CollectionResize, collection_bytes, collection_key};
 pub use decision::{DECISION_RETENTION_MS, Decision, DecisionKeys, former_decisions, is_old_decision};
+pub use due::{DueChange, DueChanges};
 pub use entry::{Change, Control, Entry, IndexFeedOrigin, IndexFeedPosition, Offload, Offset, SideEffects};
 pub(crate) use entry::{ExpiryBackfill, TransactionPart};
 pub use error::Error;
@@ -102,7 +105,7 @@ pub use range::{
     table_and_hash, table_range,
 };
 pub use read::{Fetch, Page, PageLimits, ProjectedItem, Select, find, get, page};
-pub use readers::{Checkpoint, Checkpoints, ReaderId};
+pub use readers::{Checkpoint, Checkpoints, ReaderId, lane_of};
 pub use split::{Birth, Recount, Seal, recount};
 pub use stored::stored_item;
 pub use traces::{Traces, decided_about_ms};

@@ -94,7 +94,7 @@ pub use watertable_raft::Role;
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
 pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
-pub(crate) use archive::partitions::{Fill, lacks_first_base};
+pub(crate) use archive::partitions::{Fill, LogDue, lacks_first_base};
 pub(crate) use catalog_machine::CatalogMachine;
 pub(crate) use replica::{
     deletion,

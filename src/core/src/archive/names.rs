@@ -69,7 +69,7 @@ impl Place {
 /// What the name of a chunk says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkName {
-    /// The index of its last entry, which has changes.
+    /// The index of its last entry, which has changes or checkpoints.
     pub last: u64,
     /// It has all changes from this index on.
     pub first: u64,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, Outcome, Refusal, ShardKey, ShardPosition, Streams, Table};
 use crate::model::{
     TableName, format,
-    id::{NodeId, TableId},
+    id::{DueTicket, NodeId, TableId},
 };
 use crate::stream::Cursor;
 use crate::tree::CollectTree;
@@ -49,6 +49,9 @@ pub struct Consumer {
     /// Whether a stream was removed that it had not finished, and no member has had a later shard since. Since format 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_missed_stream: bool,
+    /// If it was restored: its ticket for the changes that were still due. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due: Option<DueTicket>,
 }
 
 /// The requested start of a consumer. Where it really starts is in [`Join::positions`].
@@ -92,7 +95,8 @@ pub struct ConsumerShard {
     /// How far it was acknowledged at the last change of owner; it may be further now.
     #[serde(rename = "place")]
     pub position: ShardPosition,
-    /// The fork to which a recovery has moved it back. Since format 17.
+    /// The place at which it must be told of a gap: the fork to which a recovery has moved it back, or the beginning of a
+    /// restored stream. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_at: Option<Cursor>,
 }
@@ -398,6 +402,7 @@ impl Catalog {
                 shards,
                 transactions,
                 has_missed_stream: false,
+                due: None,
             };
             self.consumers.insert(key.clone(), new);
         }

@@ -13,7 +13,7 @@ use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table};
 use crate::delivery::{CopyProgress, InvokeProtocol, LaneProgress, Settings, shown_address};
 use crate::model::{
     TableName, format,
-    id::{NodeId, TableId, TriggerId},
+    id::{DueTicket, NodeId, TableId, TriggerId},
 };
 use crate::stream::Cursor;
 use crate::tree::CollectTree;
@@ -62,6 +62,9 @@ pub struct Trigger {
     /// When it last went past records that were gone, ms since 1970. A rewind clears it. Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_ms: Option<u64>,
+    /// If it was restored: its ticket for the changes that were still due. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due: Option<DueTicket>,
 }
 
 /// The requested start of a trigger.
@@ -534,6 +537,7 @@ impl Catalog {
             shards: shards.collect_tree(),
             tags: new.tags,
             lost_ms: None,
+            due: None,
         };
         self.triggers.insert(id, trigger);
         Ok(Outcome::Trigger(id))

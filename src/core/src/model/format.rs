@@ -22,6 +22,8 @@ use super::unpack::Decoder;
 pub const NEWEST: u8 = SEQUENTIAL_ACKNOWLEDGEMENTS;
 /// The first format in which a trigger has a time for outages and a client certificate.
 pub const WEBHOOKS: u8 = 17;
+/// The first format in which the archive has triggers, consumers and access keys, and a restore can bring them back.
+pub const SERVICE: u8 = 17;
 /// The first format in which a trigger can begin with a copy of its table.
 pub const TRIGGER_COPIES: u8 = 17;
 /// The first format in which a change can name its writer.

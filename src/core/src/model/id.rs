@@ -64,6 +64,15 @@ pub struct TransactionId(pub u128);
 #[deprecated = "use `TransactionInfo`"]
 pub type Together = TransactionInfo;
 
+/// What a restored trigger or consumer shows in order to see the changes that were still due for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DueTicket {
+    /// The attempt of the restore that has logged these changes.
+    pub attempt: u64,
+    /// The reader's number among the restored readers of its table.
+    pub slot: u8,
+}
+
 /// The transaction that a change belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TransactionInfo {

@@ -36,7 +36,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 pub use self::compression::{compress, decompress, is_compressed, uncompressed_len};
-use super::{Checkpoint, Indexes, ReaderId, Recount};
+use super::{Checkpoint, DueChanges, Indexes, ReaderId, Recount};
 use crate::model::{
     Corrupt, StreamViewType, TraceParent, Writer, format, format1,
     id::{CallId, GroupId, HistoryId, TransactionId, TransactionInfo},
@@ -173,6 +173,8 @@ pub enum Control {
         /// The cluster whose catalog has the deletion.
         cluster_id: String,
     },
+    /// Records for restored readers. Since format 17.
+    Due(DueChanges),
 }
 
 impl Control {
@@ -243,6 +245,9 @@ pub struct SideEffects {
     /// New checkpoints of readers.
     #[serde(default)]
     pub readers: Vec<(ReaderId, Checkpoint)>,
+    /// The commit stamps of those checkpoints whose transactions were committed in other partitions. Since format 17.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers_committed_ms: Vec<(ReaderId, u64)>,
 }
 
 /// Changes of one entry that belong to a transaction.
@@ -408,6 +413,7 @@ impl Encoder {
         self.side_effect_bytes +=
             side_effects.readers.iter().map(|(_, kept)| 48 + kept.position.len()).sum::<usize>();
         self.side_effects.readers.extend(side_effects.readers);
+        self.side_effects.readers_committed_ms.extend(side_effects.readers_committed_ms);
         changes.iter().for_each(|change| self.push(change));
     }
 
@@ -473,6 +479,34 @@ pub fn time_of(bytes: &[u8]) -> Option<u64> {
 }
 
 impl Entry {
+    /// How many records it has for any reader, if it lies in a shard.
+    pub fn record_count(&self) -> usize {
+        match &self.body {
+            Body::Changes(changes) => changes.clone().count(),
+            Body::Control(Control::Due(due)) => due.changes.len(),
+            Body::IndexChanges(..) | Body::Control(_) => 0,
+        }
+    }
+
+    /// The checkpoints that it stores, in order, each with the time at which it counts. An acknowledgement in a transaction
+    /// counts at the commit, like the transaction's changes.
+    pub fn checkpoints(&self) -> Vec<(ReaderId, &Checkpoint, u64)> {
+        if let Body::Control(Control::Progress(progress)) = &self.body {
+            let stored =
+                progress.iter().filter_map(|(reader, checkpoint)| Some((*reader, checkpoint.as_ref()?)));
+            return stored.map(|(reader, checkpoint)| (reader, checkpoint, self.now_ms)).collect();
+        }
+        let time_ms = |reader: ReaderId| {
+            let committed = self.side_effects.readers_committed_ms.iter().rfind(|(of, _)| *of == reader);
+            committed.map_or(self.now_ms, |(_, committed_ms)| *committed_ms)
+        };
+        self.side_effects
+            .readers
+            .iter()
+            .map(|(reader, checkpoint)| (*reader, checkpoint, time_ms(*reader)))
+            .collect()
+    }
+
     /// Decodes an entry. The changes are checked as they are iterated.
     pub fn decode(bytes: Bytes) -> Result<Self, Corrupt> {
         let corrupt = |what| Corrupt { what, offset: 0 };

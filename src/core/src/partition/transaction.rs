@@ -609,6 +609,8 @@ fn finish<V: View + ?Sized>(
             Intent::Delete if commit.is_some() => WriteAction::Delete,
             Intent::Acknowledge(reader, checkpoint) => {
                 side_effects.readers.extend(commit.map(|_| (reader, checkpoint)));
+                let committed_ms = commit.and_then(|commit| commit.stamp_ms);
+                side_effects.readers_committed_ms.extend(committed_ms.map(|ms| (reader, ms)));
                 continue;
             }
             Intent::Put(_) | Intent::Delete | Intent::Nothing => continue,

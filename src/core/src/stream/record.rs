@@ -85,19 +85,24 @@ pub struct RecordBuilder {
     pub key_schema: KeySchema,
 }
 
+/// The event id of a change in a partition's log.
+pub(crate) fn event_id(group: GroupId, cursor: Cursor, salt: Option<u64>) -> u128 {
+    let mut place = [0; 28];
+    place[..8].copy_from_slice(&group.0.to_le_bytes());
+    place[8..16].copy_from_slice(&cursor.index.to_le_bytes());
+    place[16..20].copy_from_slice(&cursor.ordinal.to_le_bytes());
+    let Some(salt) = salt else {
+        // Records from before format 17 keep their ids.
+        return xxh3_128(&place[..20]);
+    };
+    place[20..].copy_from_slice(&salt.to_le_bytes());
+    xxh3_128(&place)
+}
+
 impl RecordBuilder {
     /// The event id of the change at `cursor`, in an entry with this [salt](crate::partition::entry::Changes::salt).
     pub fn event_id(&self, cursor: Cursor, salt: Option<u64>) -> u128 {
-        let mut place = [0; 28];
-        place[..8].copy_from_slice(&self.group.0.to_le_bytes());
-        place[8..16].copy_from_slice(&cursor.index.to_le_bytes());
-        place[16..20].copy_from_slice(&cursor.ordinal.to_le_bytes());
-        let Some(salt) = salt else {
-            // Records from before format 17 keep their ids.
-            return xxh3_128(&place[..20]);
-        };
-        place[20..].copy_from_slice(&salt.to_le_bytes());
-        xxh3_128(&place)
+        event_id(self.group, cursor, salt)
     }
 
     /// The record of the change at `cursor`. `key`: the item key; `existed`: whether the item existed

@@ -10,10 +10,10 @@ use watertable_core::{
         ShardPosition,
         archive::{ArchiveCommand, Archived, ProgressUpdate, Size},
     },
-    model::id::GroupId,
+    model::{format, id::GroupId},
     partition::{
         Control,
-        entry::{self, Body, Entry},
+        entry::{self, Entry},
     },
     stream::{Coverage, Cursor},
 };
@@ -119,7 +119,7 @@ async fn checkpoint(Upload { node, replica, .. }: &Upload<'_>, is_last: bool) ->
     Ok(Checkpoint { index, stamp_ms, covered_ms, is_final: is_last || is_sealed, size })
 }
 
-/// The entries with changes in a part of the log.
+/// The entries with changes or checkpoints in a part of the log.
 #[derive(Default)]
 struct Chunk {
     content: Vec<u8>,
@@ -128,14 +128,14 @@ struct Chunk {
     scanned: u64,
 }
 
-/// An entry with changes.
+/// An entry with changes or checkpoints.
 struct ChangeEntry {
     index: u64,
     stamp_ms: u64,
     payload: Bytes,
 }
 
-/// The entries with changes in this node's log of a partition, up to an index.
+/// The entries with changes or checkpoints in this node's log of a partition, up to an index.
 struct LocalLog<'a> {
     node: &'a Node,
     group: GroupId,
@@ -149,11 +149,15 @@ impl Source for LocalLog<'_> {
         let log = self.node.log().clone();
         let Self { group, last, .. } = *self;
         let from = request.cursor.map_or(0, |cursor| cursor.index);
+        let keeps_checkpoints = self.node.catalog().format >= format::SERVICE;
         let read = self.node.environment().blocking(move || {
             let entries = log.read(group, from, last + 1, READ_BYTES)?;
             let next = entries.last().map(|(at, _)| Cursor { index: at.index + 1, ordinal: 0 });
             Ok(Page {
-                records: entries.into_iter().filter_map(|(at, it)| with_changes(at.index, it)).collect(),
+                records: entries
+                    .into_iter()
+                    .filter_map(|(at, payload)| archived(at.index, payload, keeps_checkpoints))
+                    .collect(),
                 next,
             })
         });
@@ -166,14 +170,15 @@ impl Source for LocalLog<'_> {
     }
 }
 
-fn with_changes(index: u64, payload: Bytes) -> Option<ChangeEntry> {
+/// `None`: the archive does not keep the entry. With the checkpoints, a restore knows how far each reader was at its moment.
+fn archived(index: u64, payload: Bytes, keeps_checkpoints: bool) -> Option<ChangeEntry> {
     // A chunk is compressed as a whole, and its size limits the memory of its readers.
     let payload = entry::decompress(payload.clone()).unwrap_or(payload);
-    let has_changes =
-        |entry: Entry| matches!(entry.body, Body::Changes(changes) if changes.clone().next().is_some());
+    let is_kept =
+        |entry: Entry| entry.record_count() > 0 || (keeps_checkpoints && !entry.checkpoints().is_empty());
     // One that does not decode is kept: a restore then fails, and does not skip it.
     let stamp_ms =
-        entry::time_of(&payload).filter(|_| Entry::decode(payload.clone()).map_or(true, has_changes))?;
+        entry::time_of(&payload).filter(|_| Entry::decode(payload.clone()).map_or(true, is_kept))?;
     Some(ChangeEntry { index, stamp_ms, payload })
 }
 

@@ -59,6 +59,8 @@ async fn check(node: &Node, replica: Arc<Replica>, clean: &BTreeSet<GroupId>) ->
         Some(_) if backfill.generation != generation || !backfill.is_complete => {
             replica.backfill_expiry().await
         }
+        // A restore may still log earlier changes of the items, which readers must get before the deletions.
+        Some(_) if is_being_filled(node, replica.table) => Ok(()),
         Some(expiry) => delete(node, &replica, expiry).await,
         None => Ok(()),
     };
@@ -81,6 +83,10 @@ async fn check(node: &Node, replica: Arc<Replica>, clean: &BTreeSet<GroupId>) ->
             None
         }
     }
+}
+
+fn is_being_filled(node: &Node, table: TableId) -> bool {
+    node.catalog().tables.get(&table).is_some_and(|table| table.archiving.filled_by.is_some())
 }
 
 async fn first_keys(node: &Node, span: Span) -> Result<Vec<Bytes>, Error> {

@@ -408,8 +408,9 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
                 stored.as_ref().map_or(&assigned.position, |stored| stored.max(&assigned.position));
             if !position.is_done() {
                 let cursor = position.cursor();
-                unfinished
-                    .push(async move { (key, table, Lag::measure(&feeds.node, table, shard, cursor).await) });
+                unfinished.push(async move {
+                    (key, table, Lag::measure(&feeds.node, table, shard, cursor, consumer.due).await)
+                });
             }
         }
     }

@@ -12,6 +12,7 @@ use watertable_core::{
         TriggerCommand,
     },
     model::{TableName, format, id::TableId},
+    partition::DueTicket,
     stream::{Cursor, StreamArn},
 };
 
@@ -117,7 +118,7 @@ impl Feeds {
             if let Ok((_, ShardPosition::At(cursor))) = self.find_position(key, shard, assigned).await
                 && !owes_gap(table, consumer, shard, cursor)
                 && assigned.gap_at.is_none_or(|fork| cursor > Some(fork))
-                && self.rest_of(table, shard, cursor).await == Rest::Nothing
+                && self.rest_of(table, shard, cursor, consumer.due).await == Rest::Nothing
             {
                 let finish = ConsumerCommand::Finish { key: key.clone(), shard, epoch: assigned.epoch };
                 has_finished |= self.finish(shard, Command::Consumer(finish)).await;
@@ -141,7 +142,7 @@ impl Feeds {
             if progress.is_copying() {
                 continue;
             }
-            let rest = self.rest_of(table, shard, progress.cursor()).await;
+            let rest = self.rest_of(table, shard, progress.cursor(), trigger.due).await;
             has_records |= rest == Rest::Records;
             if rest == Rest::Nothing {
                 let finish = TriggerCommand::Finish { id, shard, revision, progress };
@@ -155,9 +156,15 @@ impl Feeds {
         has_finished
     }
 
-    async fn rest_of(&self, table: &Table, shard: ShardKey, cursor: Option<Cursor>) -> Rest {
+    async fn rest_of(
+        &self,
+        table: &Table,
+        shard: ShardKey,
+        cursor: Option<Cursor>,
+        due: Option<DueTicket>,
+    ) -> Rest {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-        let request = PageRequest::at_once(cursor, 1);
+        let request = PageRequest { due, ..PageRequest::at_once(cursor, 1) };
         match self.node.records(&stream, ShardRef::Partition(shard.group), request).await {
             Ok(page) if !page.records.is_empty() => Rest::Records,
             Ok(page) if page.next.is_none() => Rest::Nothing,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use watertable_core::{
     catalog::{ShardKey, ShardProgress, Table},
+    partition::DueTicket,
     stream::{Cursor, Start, StreamArn},
 };
 
@@ -31,11 +32,18 @@ impl Lag {
         if is_outdated && self.has_gap { Self::default() } else { self }
     }
 
-    /// Measures the lag of a reader at a cursor; `None`: at the trim horizon.
-    pub(crate) async fn measure(node: &Node, table: &Table, shard: ShardKey, cursor: Option<Cursor>) -> Self {
+    /// Measures the lag of a reader at a cursor; `None`: at the trim horizon. `due`: its ticket, if it was restored.
+    pub(crate) async fn measure(
+        node: &Node,
+        table: &Table,
+        shard: ShardKey,
+        cursor: Option<Cursor>,
+        due: Option<DueTicket>,
+    ) -> Self {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
         let first = async |cursor| {
-            node.records(&stream, ShardRef::Partition(shard.group), PageRequest::at_once(cursor, 1)).await
+            let request = PageRequest { due, ..PageRequest::at_once(cursor, 1) };
+            node.records(&stream, ShardRef::Partition(shard.group), request).await
         };
         let mut has_gap = false;
         let read = async {
@@ -64,12 +72,13 @@ impl Lag {
         stream: &StreamArn,
         shard: ShardKey,
         cursor: Option<Cursor>,
+        due: Option<DueTicket>,
     ) -> Option<(u64, bool)> {
         let count = async {
             let partition = ShardRef::Partition(shard.group);
             let end = node.locate(stream, partition, Start::Latest).await.ok()??;
-            let page =
-                node.records(stream, partition, PageRequest::at_once(cursor, usize::MAX)).await.ok()?;
+            let request = PageRequest { due, ..PageRequest::at_once(cursor, usize::MAX) };
+            let page = node.records(stream, partition, request).await.ok()?;
             let (read, first) = (page.records.len() as u64, page.records.first()?.sequence_number.index);
             Some(match page.next.filter(|next| *next < end) {
                 Some(next) => (read * (end.index - first) / (next.index - first).max(1), true),
@@ -85,11 +94,12 @@ impl Lag {
         table: &Table,
         shard: ShardKey,
         progress: &ShardProgress,
+        due: Option<DueTicket>,
     ) -> Self {
         if progress.is_done {
             return Self::NONE;
         }
-        let lag = Self::measure(node, table, shard, progress.cursor()).await;
+        let lag = Self::measure(node, table, shard, progress.cursor(), due).await;
         let tried_ms = progress.oldest_ms.filter(|_| lag.has_gap).map(|ms| node.now_ms().saturating_sub(ms));
         // Items have no age, but a trigger that is still to get some has not caught up.
         let copying_ms = progress.is_copying().then_some(1).filter(|_| lag.age_ms.is_some());

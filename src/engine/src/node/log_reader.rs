@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use watertable_core::{
     catalog::{ShardKey, ShardPosition},
+    partition::DueTicket,
     stream::{Cursor, Record, StreamArn},
 };
 
@@ -24,6 +25,7 @@ pub struct LogReader {
     /// Whether the last page was empty.
     is_idle: bool,
     wakes_at_any_entry: bool,
+    due: Option<DueTicket>,
 }
 
 /// A request for the next page.
@@ -34,6 +36,8 @@ pub struct PageRequest {
     pub(crate) records_max: usize,
     pub(crate) wait_ms: u64,
     pub(crate) wakes_at_any_entry: bool,
+    /// The ticket of a restored reader.
+    pub(crate) due: Option<DueTicket>,
 }
 
 /// Consecutive records.
@@ -57,7 +61,12 @@ pub trait Source {
 impl LogReader {
     /// Creates a reader that continues from a position.
     pub fn new(position: ShardPosition) -> Self {
-        Self { position, is_idle: false, wakes_at_any_entry: false }
+        Self { position, is_idle: false, wakes_at_any_entry: false, due: None }
+    }
+
+    /// Also reads the changes that a restore has brought for the holder of this ticket.
+    pub(crate) fn show_ticket(&mut self, due: Option<DueTicket>) {
+        self.due = due;
     }
 
     /// Has the position move past entries without records at once: a resolved time waits for that.
@@ -93,6 +102,7 @@ impl LogReader {
             records_max,
             wait_ms,
             wakes_at_any_entry: self.wakes_at_any_entry,
+            due: self.due,
         })
     }
 
@@ -128,7 +138,7 @@ impl LogReader {
 impl PageRequest {
     /// A request that does not wait for records.
     pub(crate) fn at_once(cursor: Option<Cursor>, records_max: usize) -> Self {
-        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false }
+        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false, due: None }
     }
 
     /// Reads the page. Pauses if the source is unavailable, so that the caller can simply send the next request.
@@ -144,7 +154,7 @@ impl PageRequest {
     }
 
     fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
-        let Self { cursor, records_max, wait_ms, wakes_at_any_entry } = self;
+        let Self { cursor, records_max, wait_ms, wakes_at_any_entry, due } = self;
         let bytes_max = PAGE_BYTES;
         RecordsRequest {
             group,
@@ -158,6 +168,7 @@ impl PageRequest {
             consistent: false,
             last_index: None,
             timeline: None,
+            due,
         }
     }
 }

@@ -152,6 +152,7 @@ impl ShardRef {
             consistent: false,
             last_index: None,
             timeline: None,
+            due: None,
         }
     }
 }
@@ -350,13 +351,14 @@ impl Node {
         shard: ShardRef,
         request: PageRequest,
     ) -> Result<RecordsPage, Error> {
-        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry } = request;
+        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry, due } = request;
         let (resolved, span) = self.find_shard(arn, shard).await?;
         let request = RecordsRequest {
             records_max: records_max.min(RECORDS_PER_PAGE_MAX),
             bytes_max: PAGE_BYTES,
             wait_ms,
             wakes_at_any_entry,
+            due,
             ..shard.request(span, arn.stream_ms, cursor)
         };
         let (page, is_confirmed) = match span.closed.zip(cursor) {
@@ -432,7 +434,7 @@ pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Resul
     let key = item_key(&change.key);
     let record = projection.record(cursor, change.now_ms, key, change.existed, change.old, change.new)?;
     Ok(Record {
-        event_id: projection.event_id(cursor, change.salt),
+        event_id: change.event_id.unwrap_or_else(|| projection.event_id(cursor, change.salt)),
         is_expiry: change.is_expiry,
         transaction: change.transaction,
         writer: change.writer,

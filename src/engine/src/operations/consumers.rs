@@ -10,6 +10,7 @@ use watertable_core::{
         Catalog, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, StartingPosition, Table,
     },
     model::{TableName, id::NodeId},
+    partition::DueTicket,
     stream::{Cursor, SequenceNumber, ShardId, StreamArn},
 };
 
@@ -62,6 +63,7 @@ pub struct ConsumerShardDescription {
     pub lag: Lag,
     /// After [`count_records`]: how many are not acknowledged, and whether that is an estimate.
     pub lag_records: Option<(u64, bool)>,
+    due: Option<DueTicket>,
 }
 
 /// What the consumer is doing in a shard.
@@ -127,7 +129,8 @@ pub async fn count_records(caller: &Guarded, consumers: &mut [ConsumerDescriptio
                 shard.lag_records = Some((0, false));
             } else if started.elapsed() < COUNT_TIMEOUT {
                 let cursor = shard.number.filter(|_| !shard.lag.has_gap).map(Cursor::at);
-                shard.lag_records = Lag::count(caller.node(), &shard.stream, shard.id.into(), cursor).await;
+                shard.lag_records =
+                    Lag::count(caller.node(), &shard.stream, shard.id.into(), cursor, shard.due).await;
             }
         });
         join_all(counts).await;
@@ -179,7 +182,7 @@ async fn describe_from_local_catalog(
     let (consumer, outdated) = &caller.feeds().with_positions(key, consumer).await;
     let shards = consumer.all_shards(table);
     let shards = join_all(shards.iter().map(async |(shard, assigned)| {
-        let mut described = describe_shard(caller, catalog, table, *shard, assigned).await;
+        let mut described = describe_shard(caller, catalog, table, *shard, assigned, consumer.due).await;
         described.lag = described.lag.unless_outdated(is_catalog_outdated || outdated.contains(shard));
         described
     }));
@@ -220,6 +223,7 @@ async fn describe_shard(
     table: &Table,
     shard: ShardKey,
     assigned: &ConsumerShard,
+    due: Option<DueTicket>,
 ) -> ConsumerShardDescription {
     let ShardKey { stream_ms, group } = shard;
     let stream = StreamArn { table: table.name.clone(), stream_ms };
@@ -230,7 +234,19 @@ async fn describe_shard(
         ShardPosition::Done | ShardPosition::DoneCopying { .. } => (Phase::Done, None),
     };
     let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
-    let lag =
-        if phase == Phase::Done { Lag::NONE } else { Lag::measure(caller.node(), table, shard, next).await };
-    ConsumerShardDescription { stream, id, member: assigned.owner, phase, number, lag, lag_records: None }
+    let lag = if phase == Phase::Done {
+        Lag::NONE
+    } else {
+        Lag::measure(caller.node(), table, shard, next, due).await
+    };
+    ConsumerShardDescription {
+        stream,
+        id,
+        member: assigned.owner,
+        phase,
+        number,
+        lag,
+        lag_records: None,
+        due,
+    }
 }

@@ -110,8 +110,9 @@ pub async fn update(
 impl RetentionChange {
     async fn find_losses(&mut self, caller: &Guarded, table: &Table) -> Result<(), Error> {
         let retention_ms = self.existing_ms;
-        let kept =
-            Streams::Since(0).shards(table).map(|shard| Lag::measure(caller.node(), table, shard, None));
+        let kept = Streams::Since(0)
+            .shards(table)
+            .map(|shard| Lag::measure(caller.node(), table, shard, None, None));
         let name = table.name.as_str();
         let (kept, consumers, triggers) = futures::join!(
             join_all(kept),

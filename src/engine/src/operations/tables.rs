@@ -419,8 +419,13 @@ pub async fn partitions(
             let stream = StreamArn { table: table.name.clone(), stream_ms };
             let created_ms = shard.rollovers.last().map_or(stream_ms, |rollover| rollover.created_ms);
             let id = ShardId { created_ms, group: partition.group };
-            let oldest =
-                Lag::measure(caller.node(), table, ShardKey { stream_ms, group: partition.group }, None);
+            let oldest = Lag::measure(
+                caller.node(),
+                table,
+                ShardKey { stream_ms, group: partition.group },
+                None,
+                None,
+            );
             let lag = if shard.trimmed { None } else { timeout(OLDEST_TIMEOUT, oldest).await.ok() };
             let lag_ms = lag.and_then(|lag| lag.age_ms);
             let oldest_ms =

@@ -242,7 +242,7 @@ async fn describe_shard(
     shard: ShardKey,
 ) -> TriggerShardDescription {
     let progress = trigger.progress_in(table, shard);
-    let lag = Lag::of_trigger(caller.node(), table, shard, &progress).await;
+    let lag = Lag::of_trigger(caller.node(), table, shard, &progress, trigger.due).await;
     let is_at_horizon =
         trigger.start == StartingPosition::TrimHorizon && progress.epoch == 0 && progress.node.is_none();
     let next = progress.cursor().filter(|_| trigger.shards.contains_key(&shard) && !is_at_horizon);

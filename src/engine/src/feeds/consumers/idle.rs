@@ -53,11 +53,14 @@ async fn is_idle(
         positions.insert(shard, assigned.position);
     }
     positions.extend(own);
+    let due = consumer.due;
     let checks = stream::iter(positions).map(|(shard, position)| async move {
         match position {
             ShardPosition::Done | ShardPosition::DoneCopying { .. } => true,
             ShardPosition::Copying { .. } => false,
-            ShardPosition::At(cursor) => Lag::measure(&feeds.node, table, shard, cursor).await == Lag::NONE,
+            ShardPosition::At(cursor) => {
+                Lag::measure(&feeds.node, table, shard, cursor, due).await == Lag::NONE
+            }
         }
     });
     Some(checks.buffer_unordered(LOOKUPS_MAX).all(std::future::ready).await)

@@ -410,6 +410,7 @@ impl Member {
                     &assigned,
                     self.options.delivery,
                 );
+                owned.reader.show_ticket(consumer.due);
                 if self.resolved.is_some() {
                     owned.reader.wake_at_any_entry();
                 }

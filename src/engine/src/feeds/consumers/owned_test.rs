@@ -64,6 +64,7 @@ impl FakePartition {
                 committed_ms: None,
                 salt: None,
                 writer: None,
+                event_id: None,
                 transaction: None,
             });
         }

@@ -114,7 +114,9 @@ async fn look_up(
         };
         // A checkpoint does not move past entries without changes.
         let source = RoutedShard { node: feeds.node.clone(), shard: *shard };
-        let page = LogReader::new(position).request(1, false)?.send(&source).await.ok()?;
+        let mut reader = LogReader::new(position);
+        reader.show_ticket(feeds.node.catalog().consumers.get(&key)?.due);
+        let page = reader.request(1, false)?.send(&source).await.ok()?;
         let first =
             page.records.first().map(|change| Cursor { index: change.index, ordinal: change.ordinal });
         Some((*shard, first.or(page.next)?))

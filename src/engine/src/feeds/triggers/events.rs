@@ -3,7 +3,7 @@
 use watertable_core::{
     delivery::{CopyProgress, Filter, Identity, ItemPage, LaneRecord, RecordFormat, Subject},
     model::{Corrupt, StreamViewType},
-    partition::item_key,
+    partition::{item_key, lane_of},
     stream::{Cursor, Record, RecordBuilder},
 };
 
@@ -43,6 +43,7 @@ impl Events {
         &self,
         page: CopyPage,
         copy: &CopyProgress,
+        lanes: usize,
         now_ms: u64,
     ) -> Result<ItemPage, Corrupt> {
         let mut keys = Vec::with_capacity(page.items.len());
@@ -51,7 +52,8 @@ impl Events {
             let number = self.projection.numbering.number(page.index, ordinal);
             let record = self.projection.copied(number, now_ms, item_key(&key), item)?;
             let record = Record { event_id: copy.event_id(item_key(&key)), ..record };
-            records.extend(self.event(&record, StreamViewType::NewImage)?);
+            let event = self.event(&record, StreamViewType::NewImage)?;
+            records.extend(event.map(|event| (lane_of(&key, lanes), event)));
             keys.push(key);
         }
         Ok(ItemPage { index: page.index, keys, records, is_last: page.is_last })
@@ -108,6 +110,7 @@ mod tests {
             committed_ms: None,
             salt: None,
             writer: None,
+            event_id: None,
         };
         let view_type = StreamViewType::NewImage;
         let events = Events {

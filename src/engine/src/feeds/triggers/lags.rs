@@ -86,7 +86,8 @@ async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Meas
     let (trigger, outdated) = &feeds.load_progress(trigger.clone()).await;
     let shards: Vec<_> = trigger.streams.shards(table).collect();
     let lags = stream::iter(shards).map(|shard| async move {
-        let lag = Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard)).await;
+        let lag =
+            Lag::of_trigger(&feeds.node, table, shard, &trigger.progress_in(table, shard), trigger.due).await;
         lag.unless_outdated(outdated.contains(&shard))
     });
     let lags: Vec<Lag> = lags.buffer_unordered(LOOKUPS_MAX).collect().await;

@@ -35,10 +35,10 @@ use watertable_core::{
     },
     delivery::{
         Batch, CallFailure, Copier, CopyNeed, CopyStep, DiscardReason, DiscardReport, ITEMS_PER_PAGE_MAX,
-        Lane, LaneAction, LaneProgress, LaneSettings, ShortLived, Verdict, lane_of, shown_address,
+        Lane, LaneAction, LaneProgress, LaneSettings, ShortLived, Verdict, shown_address,
     },
     model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
-    partition::Control,
+    partition::{Control, DueTicket, lane_of},
     stream::{Cursor, RecordBuilder},
 };
 use watertable_runtime::{finished, reached};
@@ -115,6 +115,8 @@ pub(crate) struct Delivery {
     copier: Option<Copier>,
     /// The log index at which the shard was opened.
     opened: u64,
+    /// The trigger's ticket, if it was restored.
+    due: Option<DueTicket>,
     /// How many items were copied, once the copy has ended.
     copied_items: Option<u64>,
     memory: Account,
@@ -223,6 +225,7 @@ impl Delivery {
             lanes,
             copier,
             copied_items: progress.copied_items,
+            due: trigger.due,
             opened: stream.shards.get(&shard.group).map_or(0, |known| known.opened),
             is_blocked: false,
             reading: None,
@@ -489,7 +492,8 @@ impl Delivery {
         };
         // A copy must not wait for new changes.
         self.is_behind |= self.copier.is_some();
-        let reader = LogReader::new(ShardPosition::At(from));
+        let mut reader = LogReader::new(ShardPosition::At(from));
+        reader.show_ticket(self.due);
         let records_max = self.records_max(RECORDS_PER_PAGE_MAX, is_tight);
         let Some(request) = reader.request(records_max, !self.is_behind) else { return };
 
@@ -554,7 +558,7 @@ impl Delivery {
             Ok(page) if page.is_sealed => copier.on_sealed(),
             Ok(page) => {
                 let (copy, ..) = copier.progress(&self.lanes);
-                match self.events.items(page, &copy, self.feeds.node.now_ms()) {
+                match self.events.items(page, &copy, self.lanes.len(), self.feeds.node.now_ms()) {
                     Ok(page) => copier.on_page(page),
                     Err(error) => return self.block(&format!("an item does not decode: {error}")),
                 }

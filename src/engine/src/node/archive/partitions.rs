@@ -9,7 +9,7 @@ use tokio::{sync::oneshot, time::Instant};
 use watertable_core::{
     catalog::Catalog,
     model::id::{GroupId, TableId},
-    partition::{Control, HistoryStart, Write, WriteAction},
+    partition::{Control, DueChanges, HistoryStart, Write, WriteAction},
 };
 use watertable_raft::PartitionState;
 
@@ -42,6 +42,29 @@ pub(crate) struct Fill {
     pub revision: u64,
     /// Stored keys and encoded items, as many as an entry takes.
     pub items: Vec<(Bytes, Bytes)>,
+}
+
+/// Logs the changes that are due for restored readers, if the shard of this stream is open.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LogDue {
+    pub stream_ms: u64,
+    pub due: DueChanges,
+}
+
+impl PartitionRequest for LogDue {
+    const IS_READ: bool = false;
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<(), Error> {
+        node.ensure_leader(replica)?;
+        replica.ensure_in_range(self.due.changes.iter().map(|change| &change.key))?;
+        if replica.state.borrow().is_split() {
+            return Err(Error::Moved);
+        }
+        if replica.state.borrow().open_shard().is_none_or(|shard| shard.stream_ms != self.stream_ms) {
+            return Err(Error::unavailable("the partition has not opened its shard yet"));
+        }
+        replica.propose_control(Control::Due(self.due)).await.map(drop)
+    }
 }
 
 impl PartitionRequest for Mark {

@@ -11,7 +11,7 @@ use watertable_core::{
         format::{self, Unreadable},
         id::{GroupId, TableId, Timeline, TransactionInfo, TriggerId},
     },
-    partition::{Checkpoint, KeyRange, PageLimits, ReaderId, Select, Write},
+    partition::{Checkpoint, DueTicket, KeyRange, PageLimits, ReaderId, Select, Write},
     planner::Usage,
     stream::{Cursor, Start},
 };
@@ -209,6 +209,9 @@ pub(crate) struct RecordsRequest {
     /// The timeline that the reader knows. A replica that knows a later one refuses. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Timeline>,
+    /// The ticket of a restored reader. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due: Option<DueTicket>,
 }
 
 /// Records of a shard, as logged (images encoded).
@@ -245,6 +248,9 @@ pub(crate) struct LoggedChange {
     /// Who made it. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<Arc<Writer>>,
+    /// The id that it had in the table from which it was restored. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_id: Option<u128>,
 }
 
 /// The counters of a node since it started, and its sizes.

@@ -30,7 +30,7 @@ use crate::{
     node::{
         Error, GetCoverage, Node,
         archive::{
-            partitions::{Fill, Mark},
+            partitions::{Fill, LogDue, Mark},
             remote::{self, ObjectRequest, ObjectResponse},
         },
         handle::Inventory,
@@ -136,6 +136,8 @@ requests! {
         Coverage(GetCoverage) -> Coverage(Option<Coverage>),
         // Since format 15:
         Bounds(GetBounds) -> Bounds(Bounds),
+        // Since format 17:
+        LogDue(LogDue) -> Filled(#[serde(skip)] ()),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),

@@ -135,6 +135,7 @@ fn requests_of_log_readers_keep_their_encoding() {
     let records = RecordsRequest {
         last_index: None,
         timeline: None,
+        due: None,
         wakes_at_any_entry: false,
         group,
         stream_ms,

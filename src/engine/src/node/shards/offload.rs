@@ -23,7 +23,7 @@ use watertable_core::{
     model::id::GroupId,
     partition::{
         Control, Offload, Offset,
-        entry::{self, Body, Entry},
+        entry::{self, Entry},
     },
 };
 use watertable_objects as objects;
@@ -172,11 +172,13 @@ impl<'a> Offloaded<'a> {
         while last >= from {
             let name = self.chunk_at(last).await?;
             let entries = self.entries(name).await?;
-            if let Some((index, payload)) = entries.iter().rfind(|(index, _)| *index <= last)
-                && let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(payload.clone())
-            {
-                return Ok(Some(Offset { index: *index, ordinal: changes.count() as u32 })
-                    .filter(|_| *index >= from));
+            // A chunk also has the entries with checkpoints of readers.
+            let end_of = |(index, payload): &(u64, Bytes)| {
+                let ordinal = Entry::decode(payload.clone()).ok()?.record_count() as u32;
+                (ordinal > 0).then_some(Offset { index: *index, ordinal })
+            };
+            if let Some(end) = entries.iter().rev().filter(|(index, _)| *index <= last).find_map(end_of) {
+                return Ok(Some(end).filter(|end| end.index >= from));
             }
             last = name.first - 1;
         }

@@ -1,5 +1,6 @@
 //! Serves the readers of a shard: decodes the log into changes, from a cursor up to the last applied entry.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,8 @@ use watertable_core::{
         id::{GroupId, Position},
     },
     partition::{
-        Change, Checkpoint, Control, IndexFeedBatch, IndexFeedPosition, Offset, PageLimits,
+        Change, Checkpoint, Control, DueChange, DueTicket, IndexFeedBatch, IndexFeedPosition, Offset,
+        PageLimits,
         entry::{self, Body, Entry},
     },
     stream::{Cursor, Start, last_before},
@@ -214,14 +216,14 @@ impl Node {
                 break;
             }
             for (index, payload) in entries {
-                let ordinal = if index == cursor.index { cursor.ordinal } else { 0 };
+                let from = if index == cursor.index { cursor } else { Cursor { index, ordinal: 0 } };
                 let limits = PageLimits {
                     items_max: request.records_max,
                     bytes_max: request.bytes_max.saturating_sub(bytes),
                 };
                 let payload = self.shared.entry_cache.decompress(payload).map_err(corrupt);
                 let (appended, next) = match payload
-                    .and_then(|it| append_changes(index, ordinal, it, limits, &mut page.changes))
+                    .and_then(|payload| append_changes(from, payload, limits, request.due, &mut page.changes))
                 {
                     Err(_) if !page.changes.is_empty() => {
                         let last = page.changes.last().filter(|last| last.index == index);
@@ -255,8 +257,8 @@ impl Node {
         let search = move || {
             for index in state.trimmed_ranges(index).flatten().rev() {
                 let (_, payload) = log.read(group, index, index + 1, 1).ok()?.pop()?;
-                if let Ok(Entry { body: Body::Changes(changes), .. }) = Entry::decode(payload)
-                    && let ordinal @ 1.. = u32::try_from(changes.count()).ok()?
+                if let Ok(entry) = Entry::decode(payload)
+                    && let ordinal @ 1.. = u32::try_from(entry.record_count()).ok()?
                 {
                     return Some(Offset { index, ordinal });
                 }
@@ -328,13 +330,13 @@ fn readable_range(state: &PartitionState, opened: u64, closed: Option<u64>) -> (
     (first, closed.map_or(applied, |closed| applied.min(closed - 1)))
 }
 
-/// Appends the changes of one entry from `ordinal` on while they fit, and always the first of a page. Returns their
+/// Appends the changes of one entry from a cursor on while they fit, and always the first of a page. Returns their
 /// bytes and where to continue.
 fn append_changes(
-    index: u64,
-    ordinal: u32,
+    Cursor { index, ordinal }: Cursor,
     payload: Bytes,
     limits: PageLimits,
+    ticket: Option<DueTicket>,
     into: &mut Vec<LoggedChange>,
 ) -> Result<(usize, Cursor), Error> {
     let after = Cursor { index: index + 1, ordinal: 0 };
@@ -342,35 +344,76 @@ fn append_changes(
         return Ok((0, after)); // one of Raft's own entries
     }
     let Entry { now_ms, body, side_effects: hidden, .. } = Entry::decode(payload).map_err(corrupt)?;
-    let Body::Changes(changes) = body else { return Ok((0, after)) };
-    let salt = changes.salt();
     let mut bytes = 0;
-    for (position, change) in (0..).zip(changes) {
-        if position < ordinal {
-            continue;
-        }
-        let change = change.map_err(corrupt)?;
-        let fits = into.len() < limits.items_max && bytes + change.encoded_len() <= limits.bytes_max;
+    let mut append = |change: LoggedChange, change_bytes: usize| {
+        let fits = into.len() < limits.items_max && bytes + change_bytes <= limits.bytes_max;
         if !fits && !into.is_empty() {
-            return Ok((bytes, Cursor { index, ordinal: position }));
+            return ControlFlow::Break(Cursor { index, ordinal: change.ordinal });
         }
-        bytes += change.encoded_len();
-        into.push(LoggedChange {
-            index,
-            ordinal: position,
-            now_ms,
-            existed: change.version_before.is_some(),
-            new: change.new_image(),
-            key: change.key,
-            old: change.old,
-            is_expiry: change.is_expiry,
-            transaction: hidden.transaction_at(position),
-            committed_ms: hidden.committed_ms_at(position),
-            salt,
-            writer: change.writer,
-        });
+        bytes += change_bytes;
+        into.push(change);
+        ControlFlow::Continue(())
+    };
+    match body {
+        Body::Changes(changes) => {
+            let salt = changes.salt();
+            for (position, change) in (0..).zip(changes).skip(ordinal as usize) {
+                let change = change.map_err(corrupt)?;
+                let change_bytes = change.encoded_len();
+                let logged = LoggedChange {
+                    index,
+                    ordinal: position,
+                    now_ms,
+                    existed: change.version_before.is_some(),
+                    new: change.new_image(),
+                    key: change.key,
+                    old: change.old,
+                    is_expiry: change.is_expiry,
+                    transaction: hidden.transaction_at(position),
+                    committed_ms: hidden.committed_ms_at(position),
+                    salt,
+                    writer: change.writer,
+                    event_id: None,
+                };
+                if let ControlFlow::Break(next) = append(logged, change_bytes) {
+                    return Ok((bytes, next));
+                }
+            }
+        }
+        Body::Control(Control::Due(due)) => {
+            let changes = (0..).zip(due.changes).skip(ordinal as usize);
+            let is_admitted =
+                |change: &DueChange| ticket.is_some_and(|ticket| change.is_for(ticket, due.attempt));
+            for (position, change) in changes.filter(|(_, change)| is_admitted(change)) {
+                let change_bytes = change.bytes();
+                let logged = logged_due(Cursor { index, ordinal: position }, now_ms, change);
+                if let ControlFlow::Break(next) = append(logged, change_bytes) {
+                    return Ok((bytes, next));
+                }
+            }
+        }
+        Body::IndexChanges(..) | Body::Control(_) => {}
     }
     Ok((bytes, after))
+}
+
+/// A restored change has the stamp of its new entry, so it is kept for the whole retention.
+fn logged_due(Cursor { index, ordinal }: Cursor, now_ms: u64, change: DueChange) -> LoggedChange {
+    LoggedChange {
+        index,
+        ordinal,
+        now_ms,
+        key: change.key,
+        existed: change.existed,
+        old: change.old,
+        new: change.new,
+        is_expiry: change.is_expiry,
+        transaction: change.transaction,
+        committed_ms: Some(change.committed_ms.min(now_ms)),
+        salt: None,
+        writer: change.writer,
+        event_id: Some(change.event_id),
+    }
 }
 
 fn corrupt(error: Corrupt) -> Error {

@@ -225,6 +225,7 @@ impl StreamSearch {
             consistent: false,
             last_index: Some(last),
             timeline: None,
+            due: None,
         };
         let (page, _) = self.node.read_confirmed_records(request).await?;
         ReadTimeline::of(self.table()).ensure_current(&self.node.catalog())?;

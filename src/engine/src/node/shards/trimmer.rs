@@ -328,7 +328,8 @@ pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
 }
 
 fn has_changes(payload: &bytes::Bytes) -> bool {
-    Entry::decode(payload.clone()).is_ok_and(|entry| matches!(entry.body, Body::Changes(_)))
+    Entry::decode(payload.clone())
+        .is_ok_and(|entry| matches!(entry.body, Body::Changes(_) | Body::Control(Control::Due(_))))
 }
 
 /// Which entries are old enough to trim.
