@@ -18,7 +18,7 @@ mod verify;
 pub use audit::Auditor;
 pub use envelope::{KeyReader, Keys, wrapped};
 pub use increment::{Increment, LastChange};
-pub use listing::{list_chunks, manifest_versions, read_chunk, read_manifest};
+pub use listing::{chunks_of, list_chunks, manifest_versions, read_chunk, read_manifest, read_service};
 pub use merging::merge;
 pub use moving::move_all;
 pub use snapshot::{Items, Reading, Snapshot};

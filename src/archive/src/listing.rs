@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use watertable_core::{
-    archive::{ChunkName, Place, chain, manifests_path},
-    catalog::archive::{Manifest, ManifestKind, Span, is_folder},
+    archive::{ChunkName, Place, chain, manifests_path, service_path},
+    catalog::archive::{Manifest, ManifestKind, Service, Span, is_folder},
     model::format,
 };
 use watertable_objects::{Error, Object, PAGE_OBJECTS, Store};
@@ -15,7 +15,7 @@ pub async fn list_chunks(store: &Store, place: &Place, index: u64) -> Result<(Ve
 }
 
 /// The chunks of a span, each with the index after which it counts; see [`chain`]. Errors: one is missing.
-pub(super) async fn chunks_of(
+pub async fn chunks_of(
     store: &Store,
     place: &Place,
     span: Span,
@@ -49,13 +49,9 @@ pub async fn read_chunk(store: &Store, place: &Place, name: ChunkName) -> Result
     }
 }
 
-/// The versions and paths of a cluster's manifests, the oldest first.
-pub async fn manifest_versions(
-    store: &Store,
-    folder: &str,
-    kind: ManifestKind,
-) -> Result<Vec<(u64, String)>, Error> {
-    let objects = store.list_all(&manifests_path(folder, kind)).await?.into_iter();
+/// The versions and paths of the manifests below a path, the oldest first.
+pub async fn manifest_versions(store: &Store, path: &str) -> Result<Vec<(u64, String)>, Error> {
+    let objects = store.list_all(path).await?.into_iter();
     Ok(objects.filter_map(|it| Some((it.path.rsplit('/').next()?.parse().ok()?, it.path))).collect())
 }
 
@@ -67,20 +63,36 @@ async fn has_histories(store: &Store, folder: &str) -> Result<bool, Error> {
 
 /// The newest manifest of a folder; an empty one if it has just been begun, or is no cluster's.
 pub async fn read_manifest(store: &Store, folder: &str, kind: ManifestKind) -> Result<Manifest, Error> {
-    let mut objects = manifest_versions(store, folder, kind).await?;
+    let mut objects = manifest_versions(store, &manifests_path(folder, kind)).await?;
     if objects.is_empty() && has_histories(store, folder).await? {
-        objects = manifest_versions(store, folder, kind).await?;
+        objects = manifest_versions(store, &manifests_path(folder, kind)).await?;
         if objects.is_empty() {
             let why = "it has no manifest, though its folder has tables".to_owned();
             return Err(Error::Damaged(manifests_path(folder, kind), why));
         }
     }
-    let Some((_, newest)) = objects.pop() else { return Ok(Manifest::default()) };
+    let Some((newest, content)) = read_newest(store, objects).await? else { return Ok(Manifest::default()) };
+    format::decode(&content).map_err(|error| Error::Damaged(newest, error.to_string()))
+}
+
+/// The triggers, consumers and access keys in a folder; `None`: it was written before format 17.
+pub async fn read_service(store: &Store, folder: &str) -> Result<Option<Service>, Error> {
+    let objects = manifest_versions(store, &service_path(folder)).await?;
+    let Some((newest, content)) = read_newest(store, objects).await? else { return Ok(None) };
+    format::decode(&content).map(Some).map_err(|error| Error::Damaged(newest, error.to_string()))
+}
+
+/// The path and the content of the last of some manifests.
+async fn read_newest(
+    store: &Store,
+    mut objects: Vec<(u64, String)>,
+) -> Result<Option<(String, Bytes)>, Error> {
+    let Some((_, newest)) = objects.pop() else { return Ok(None) };
     let content = store.get(&newest, None).await.map_err(|error| match error {
         Error::Damaged(path, why) if !objects.is_empty() => {
             Error::Damaged(path, format!("{why}. If it is deleted, the manifest before it counts"))
         }
         error => error,
     })?;
-    format::decode(&content).map_err(|error| Error::Damaged(newest, error.to_string()))
+    Ok(Some((newest, content)))
 }

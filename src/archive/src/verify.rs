@@ -13,7 +13,7 @@ use watertable_runtime::Environment;
 
 use super::{
     Reading,
-    listing::{chunks_of, read_chunk, read_manifest},
+    listing::{chunks_of, read_chunk, read_manifest, read_service},
 };
 
 /// How many backups or windows are checked at once, and how many objects of a window are read at once.
@@ -74,6 +74,9 @@ async fn verify_folders(
                 Ok(manifest) => manifest.records.into_iter().for_each(|record| archive.adopt(record)),
                 Err(error) => checked.push((Subject::Manifest, Err(error.to_string()))),
             }
+        }
+        if let Err(error) = read_service(store, &folder).await {
+            checked.push((Subject::Manifest, Err(error.to_string())));
         }
         let backups = archive.backups.iter().map(|(id, backup)| verifier.backup(*id, backup).boxed_local());
         let windows = archive.histories.keys().map(|id| verifier.window(&archive, *id).boxed_local());

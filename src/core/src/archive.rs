@@ -3,7 +3,7 @@
 //! | name | content |
 //! |---|---|
 //! | `FOLDER/cluster` | nothing: it marks the store as this cluster's |
-//! | `FOLDER/tables/VERSION`, `FOLDER/backups/VERSION` | a manifest (`model::format`); the highest version counts |
+//! | `FOLDER/tables/VERSION`, `FOLDER/backups/VERSION`, `FOLDER/service/VERSION` | a manifest (`model::format`); the highest version counts |
 //! | `FOLDER/HISTORY/GROUP/log/LAST-FIRST-STAMP-COVERED` | a chunk: the entries with changes or checkpoints among `FIRST..=LAST` |
 //! | `FOLDER/HISTORY/GROUP/base/START-ATTEMPT-PAGE` | a page of a base: items, in the order of their keys |
 //!
@@ -23,6 +23,9 @@ mod objects;
 mod sieve;
 
 pub use merge::runs;
-pub use names::{ChunkName, Place, chain, holes, is_garbage, log_part, manifests_path, marker_path};
+pub use names::{
+    ChunkName, Place, chain, holes, is_garbage, log_part, manifest_paths, manifests_path, marker_path,
+    service_path,
+};
 pub use objects::{TimedChange, changes_of, entries_of, items_of, push_entry, push_item};
 pub use sieve::{Share, Sieve};

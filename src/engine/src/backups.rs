@@ -7,6 +7,7 @@
 //! | the catalog's leader (`keeper`) | gives times to backups, to replaced settings, and to stamps that are ahead | `timing`, `settings`, `landmarks` |
 //! | | looks for the objects of new backups, and of all histories | `checks`, `audits` |
 //! | | writes manifests, merges chunks, and deletes what nothing needs | `manifests`, `merger`, `tidy` |
+//! | | turns on point-in-time recovery for failure tables | `enrollment` |
 //! | | finds the records of other clusters | `discovery` |
 //! | | restores, exports and imports | `jobs`, `restore`, `export`, `import` |
 //!
@@ -18,6 +19,7 @@ mod bases;
 mod checks;
 mod chunks;
 mod discovery;
+mod enrollment;
 mod export;
 mod fill;
 mod home;

@@ -20,6 +20,18 @@ pub fn manifests_path(folder: &str, kind: ManifestKind) -> String {
     }
 }
 
+/// The folder of the manifests with a cluster's triggers, consumers and access keys.
+pub fn service_path(folder: &str) -> String {
+    format!("{folder}/service")
+}
+
+/// The folders of all manifests of a cluster, in the order in which they are written. The service comes first, so that it is never
+/// older than the tables.
+pub fn manifest_paths(folder: &str) -> [String; 3] {
+    let [tables, backups] = ManifestKind::ALL.map(|kind| manifests_path(folder, kind));
+    [service_path(folder), tables, backups]
+}
+
 /// The folder with the objects of one partition in one history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(String);

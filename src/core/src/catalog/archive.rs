@@ -24,6 +24,7 @@ mod history;
 mod job;
 mod manifest;
 mod recipe;
+mod service;
 mod settings;
 mod source;
 
@@ -43,6 +44,7 @@ pub use self::{
     },
     manifest::{Manifest, ManifestKind, Record},
     recipe::{Cut, Needed, Piece, Recipe, Span},
+    service::{ArchivedShard, Readers, Service},
     settings::FormerSettings,
     source::{NoSource, Source, SourceQuery, Sources, cluster_of, is_folder},
 };
@@ -72,6 +74,9 @@ pub struct Archive {
     /// What audits have found, also in other clusters' folders. Since format 13.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub flaws: Map<HistoryId, Vec<Flaw>>,
+    /// The triggers and consumers of deleted tables that the catalog has forgotten. Since format 17.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub former_readers: Map<TableId, Readers>,
 }
 
 /// A command about the archive.
@@ -124,6 +129,8 @@ pub enum ArchiveCommand {
     Landmark { histories: Vec<HistoryId>, landmark: Landmark },
     /// The settings that were replaced ended now.
     DateSettings,
+    /// Gives point-in-time recovery to the failure tables that are due for it. Since format 17, as are all that follow.
+    EnrollFailureTables,
 }
 
 /// The errors that DynamoDB has for backups, exports and imports.
@@ -279,6 +286,7 @@ impl Catalog {
                 histories.into_iter().for_each(|id| self.archive.add_landmark(id, landmark));
             }
             ArchiveCommand::DateSettings => self.archive.date_settings(now_ms),
+            ArchiveCommand::EnrollFailureTables => self.enroll_failure_tables(now_ms),
         }
         Ok(Outcome::Done)
     }

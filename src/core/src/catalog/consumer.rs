@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Catalog, Outcome, Refusal, ShardKey, ShardPosition, Streams, Table};
 use crate::model::{
@@ -293,6 +294,13 @@ impl ConsumerShard {
     /// The upper half of an epoch. It differs each time the consumer is created or repositioned.
     pub fn incarnation(epoch: u64) -> u32 {
         (epoch >> 32) as u32
+    }
+
+    /// The id under which a consumer stores its checkpoints, without the [salt](Catalog::reader_salt). It changes if the consumer
+    /// is deleted and created again, or moved to a position.
+    pub fn reader_id(table: TableId, name: &str, epoch: u64) -> u128 {
+        let incarnation = Self::incarnation(epoch).to_le_bytes();
+        xxh3_128(&[&table.0.to_le_bytes()[..], &incarnation, name.as_bytes()].concat())
     }
 
     /// Whether the shard had an owner before the present one, which may have been sent more than it acknowledged.

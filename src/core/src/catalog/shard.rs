@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ShardStart, Table};
+use super::{Catalog, ShardStart, Table};
 use crate::{
-    model::id::GroupId,
+    model::{format, id::GroupId},
     stream::{Cursor, ShardId},
 };
 
@@ -25,6 +25,16 @@ impl ShardKey {
     /// The id that triggers and consumers show.
     pub fn id(self) -> ShardId {
         ShardId { created_ms: self.stream_ms, group: self.group }
+    }
+}
+
+impl Catalog {
+    /// The number that sets the ids of readers in a partition's log apart from those in other logs. A first child inherits its
+    /// parent's checkpoints, so since format 10 the ids differ between partitions.
+    pub fn reader_salt(&self, group: GroupId) -> u128 {
+        let has_own_ids =
+            self.partitions.get(&group).is_none_or(|partition| partition.format >= format::SPLITS);
+        if has_own_ids { group.0.into() } else { 0 }
     }
 }
 

@@ -277,6 +277,7 @@ impl Catalog {
             self.raise_format();
             self.count_shares(&before);
         }
+        self.follow_service(&before);
         self.advance_rotation();
         outcome
     }
@@ -563,6 +564,7 @@ impl Catalog {
         if self.tables.get(&id).is_some_and(|table| table.archiving.history.is_some()) {
             return;
         }
+        self.keep_readers(id);
         if let Some(table) = self.tables.remove(&id) {
             for group in table.groups() {
                 self.partitions.remove(&group);

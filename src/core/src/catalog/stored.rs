@@ -43,6 +43,7 @@ impl Catalog {
         compare("job/", &archive.jobs, &before.jobs, &mut writes);
         compare("unswept/", &archive.unswept, &before.unswept, &mut writes);
         compare("flaws/", &archive.flaws, &before.flaws, &mut writes);
+        compare("readers/", &archive.former_readers, &before.former_readers, &mut writes);
         writes
     }
 
@@ -58,6 +59,7 @@ impl Catalog {
                 jobs: read("job/", stored)?,
                 unswept: read("unswept/", stored)?,
                 flaws: read("flaws/", stored)?,
+                former_readers: read("readers/", stored)?,
                 ..cluster.archive.clone()
             },
             names: read("name/", stored)?,

@@ -299,6 +299,11 @@ impl Trigger {
         self.tags.get(NAME_TAG).map(String::as_str)
     }
 
+    /// What messages call it.
+    pub fn name_or_id(&self) -> String {
+        self.name().map_or_else(|| self.id.to_string(), str::to_owned)
+    }
+
     /// Whether the rules for webhooks hold for it. An event source mapping, which reads only one stream, has Lambda's rules.
     pub fn is_webhook(&self) -> bool {
         matches!(self.streams, Streams::Since(_))

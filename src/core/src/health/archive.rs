@@ -54,8 +54,25 @@ pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
         findings.push(finding(Severity::Warning, format!("An export or an import waits for {why}."), advice));
     }
     findings.extend(of_tables(catalog, view));
+    findings.extend(without_backup(catalog, view));
     findings.extend(super::audit::findings(catalog, view));
     findings
+}
+
+/// A cluster that has no shared archive and has never made a backup is not expected to have any.
+fn without_backup(catalog: &Catalog, view: &ClusterView) -> Option<Finding> {
+    let is_shared = view.reports.values().any(|report| report.archive.is_shared);
+    if !is_shared && catalog.archive.folder.is_empty() {
+        return None;
+    }
+    let names = catalog.tables_without_backup().map(|table| table_name(view, &catalog.definition(table)));
+    let names: Vec<String> = names.collect();
+    let text = match names.len() {
+        0 => return None,
+        1 => format!("Table {} has no backup.", listed(names)),
+        _ => format!("Tables {} have no backup.", listed(names)),
+    };
+    Some(finding(Severity::Note, text, "`watertable backup enable TABLE` turns on point-in-time recovery."))
 }
 
 fn home(catalog: &Catalog, view: &ClusterView) -> Option<Finding> {

@@ -6,7 +6,9 @@
 use tokio::{sync::watch, time::sleep};
 use watertable_core::model::format;
 
-use super::{RETRY_DELAY, audits, checks, jobs, landmarks, manifests, merger, settings, tidy, timing};
+use super::{
+    RETRY_DELAY, audits, checks, enrollment, jobs, landmarks, manifests, merger, settings, tidy, timing,
+};
 use crate::node::Node;
 
 pub(super) async fn run(node: Node) {
@@ -46,7 +48,8 @@ async fn run_audited(node: &Node) {
             checks::run(node),
             merger::run(node),
             landmarks::run(node),
-            settings::run(node)
+            settings::run(node),
+            enrollment::run(node),
         );
     }
 }

@@ -9,7 +9,7 @@ use tokio::{
 };
 use watertable_archive::manifest_versions;
 use watertable_core::{
-    archive::{manifests_path, marker_path},
+    archive::{manifest_paths, marker_path},
     catalog::{
         Catalog,
         archive::{Archive, ArchiveCommand, Backup, ManifestKind},
@@ -25,9 +25,12 @@ use crate::node::Node;
 /// Older manifests are kept in case the newest is damaged.
 const MANIFESTS_KEPT: usize = 3;
 
+/// The digests of the manifests in the store, in the order of [`manifest_paths`]; `None`: it is not written yet.
+type Digests = [Option<u128>; 3];
+
 /// Writes the manifests: at once if backups have changed, otherwise a few times in each interval.
 pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalog>>>) {
-    let (mut catalog, mut written) = (node.watch_catalog(), [0; 2]);
+    let (mut catalog, mut written) = (node.watch_catalog(), Digests::default());
     let mut known = Archive::default();
     let audit_pause = INTERVALS_MIN as u32 * node.archive().settings.interval;
     let mut audit_due = Instant::now() + audit_pause;
@@ -36,7 +39,7 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
             audit_due = Instant::now() + audit_pause;
             if !known.folder.is_empty() && is_lost(node, &known.folder, written).await == Ok(true) {
                 tracing::warn!("a manifest in the archive is missing or damaged: it is written again");
-                (written, known.version) = ([0; 2], 0);
+                (written, known.version) = (Digests::default(), 0);
             }
         }
         let due = Instant::now() + node.archive().settings.interval / 6;
@@ -53,9 +56,9 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
         let Ok(current) = current else { return };
         let archive = &current.archive;
         if archive.folder != known.folder {
-            written = [0; 2];
+            written = Digests::default();
         }
-        if let Err(error) = write_manifests(node, archive, &mut written).await {
+        if let Err(error) = write_manifests(node, &current, &mut written).await {
             node.archive().note_failure(&error);
             sleep(RETRY_DELAY).await;
             continue;
@@ -75,10 +78,11 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
 }
 
 /// Whether the store lacks a manifest with one of these digests as its newest.
-async fn is_lost(node: &Node, folder: &str, written: [u128; 2]) -> Result<bool, Error> {
+async fn is_lost(node: &Node, folder: &str, written: Digests) -> Result<bool, Error> {
     let store = node.archive_store()?;
-    for (kind, written) in ManifestKind::ALL.into_iter().zip(written) {
-        let Some((_, path)) = manifest_versions(&store, folder, kind).await?.pop() else { return Ok(true) };
+    for (manifests, written) in manifest_paths(folder).into_iter().zip(written) {
+        let Some(written) = written else { continue };
+        let Some((_, path)) = manifest_versions(&store, &manifests).await?.pop() else { return Ok(true) };
         match store.get(&path, None).await {
             Ok(content) if xxh3_128(&content) == written => {}
             Err(error @ Error::Unavailable(_)) => return Err(error),
@@ -88,8 +92,17 @@ async fn is_lost(node: &Node, folder: &str, written: [u128; 2]) -> Result<bool, 
     Ok(false)
 }
 
-/// `written`: the digests of the manifests in the store.
-async fn write_manifests(node: &Node, archive: &Archive, written: &mut [u128; 2]) -> Result<(), Error> {
+/// The contents of the manifests, in the order of [`manifest_paths`]; `None`: the cluster's format does not have it.
+fn contents(catalog: &Catalog) -> [Option<Vec<u8>>; 3] {
+    let archive = &catalog.archive;
+    let [tables, backups] =
+        ManifestKind::ALL.map(|kind| format::encode(&archive.manifest(&archive.folder, kind)));
+    let service = (catalog.format >= format::SERVICE).then(|| format::encode(&catalog.service()));
+    [service, Some(tables), Some(backups)]
+}
+
+async fn write_manifests(node: &Node, catalog: &Arc<Catalog>, written: &mut Digests) -> Result<(), Error> {
+    let archive = &catalog.archive;
     let store = node.archive_store()?;
     if archive.is_marked {
         let mut marker = node.archive().marker.subscribe();
@@ -100,14 +113,16 @@ async fn write_manifests(node: &Node, archive: &Archive, written: &mut [u128; 2]
     } else {
         store.put(&marker_path(&archive.folder), Bytes::new()).await?;
     }
-    for (kind, written) in ManifestKind::ALL.into_iter().zip(written) {
-        let copy = archive.clone();
-        let encode = node.environment().blocking(move || format::encode(&copy.manifest(&copy.folder, kind)));
-        let content = encode.await.map_err(|error| Error::Unavailable(error.to_string()))?;
-        let (folder, digest) = (manifests_path(&archive.folder, kind), xxh3_128(&content));
+    let copy = catalog.clone();
+    let encode = node.environment().blocking(move || contents(&copy));
+    let contents = encode.await.map_err(|error| Error::Unavailable(error.to_string()))?;
+    for ((folder, content), written) in manifest_paths(&archive.folder).into_iter().zip(contents).zip(written)
+    {
+        let Some(content) = content else { continue };
+        let digest = Some(xxh3_128(&content));
         if digest != *written {
             store.put(&format!("{folder}/{:020}", archive.version), content.into()).await?;
-            let versions = manifest_versions(&store, &archive.folder, kind).await?;
+            let versions = manifest_versions(&store, &folder).await?;
             if let Some((newest, _)) = versions.last().filter(|(newest, _)| *newest > archive.version) {
                 leave_if_outdated(node, &archive.folder, *newest, None).await?;
             }

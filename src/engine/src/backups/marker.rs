@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use watertable_archive::manifest_versions;
-use watertable_core::{archive::marker_path, catalog::archive::ManifestKind};
+use watertable_core::archive::{manifest_paths, marker_path};
 use watertable_objects::{Error, Store};
 
 use super::RETRY_DELAY;
@@ -72,8 +72,8 @@ impl Watch {
 
 async fn newest_version(store: &Store, folder: &str) -> Result<Option<u64>, Error> {
     let mut newest = None;
-    for kind in ManifestKind::ALL {
-        newest = newest.max(manifest_versions(store, folder, kind).await?.pop().map(|(version, _)| version));
+    for path in manifest_paths(folder) {
+        newest = newest.max(manifest_versions(store, &path).await?.pop().map(|(version, _)| version));
     }
     Ok(newest)
 }

@@ -23,14 +23,10 @@ use watertable_core::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ShardKey,
         ShardPosition, ShardProgress,
     },
-    model::{
-        format,
-        id::{GroupId, TriggerId},
-    },
+    model::id::{GroupId, TriggerId},
     partition::{Checkpoint, Control, ReaderId},
     tree::CollectTree,
 };
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Error, Feeds, lock};
 use crate::node::{Replica, decode, encode};
@@ -41,10 +37,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a partition may take to forget readers.
 const FORGET_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A first child inherits its parent's checkpoints, so since format 10 the ids of readers differ between partitions.
 fn reader_in(catalog: &Catalog, shard: ShardKey, id: u128) -> ReaderId {
-    let has_own_ids = catalog.partitions.get(&shard.group).is_none_or(|it| it.format >= format::SPLITS);
-    ReaderId { id: if has_own_ids { id ^ u128::from(shard.group.0) } else { id }, stream_ms: shard.stream_ms }
+    ReaderId { id: id ^ catalog.reader_salt(shard.group), stream_ms: shard.stream_ms }
 }
 
 /// The reader that stands for a trigger in a shard.
@@ -52,12 +46,10 @@ pub(super) fn trigger_reader(catalog: &Catalog, id: TriggerId, shard: ShardKey) 
     reader_in(catalog, shard, id.0)
 }
 
-/// The reader that stands for a consumer in a shard. It changes if the consumer is deleted and created again, or moved
-/// to a position.
+/// The reader that stands for a consumer in a shard.
 pub(super) fn consumer_reader(catalog: &Catalog, key: &ConsumerKey, shard: ShardKey, epoch: u64) -> ReaderId {
     let (table, name) = key;
-    let incarnation = ConsumerShard::incarnation(epoch).to_le_bytes();
-    reader_in(catalog, shard, xxh3_128(&[&table.0.to_le_bytes()[..], &incarnation, name.as_bytes()].concat()))
+    reader_in(catalog, shard, ConsumerShard::reader_id(*table, name, epoch))
 }
 
 /// The partition whose log has the checkpoints of consumers in the shards of `group`: the one that has its first hash now.

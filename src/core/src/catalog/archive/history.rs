@@ -35,6 +35,9 @@ pub struct Archiving {
     pub long_since_ms: Option<u64>,
     /// The job that fills it. Until that ends, clients cannot use it.
     pub filled_by: Option<RecordId>,
+    /// Whether it has been given point-in-time recovery as the failure table of a trigger. Since format 17.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_enrolled: bool,
 }
 
 impl Archiving {

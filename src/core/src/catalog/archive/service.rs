@@ -1,0 +1,203 @@
+//! What the archive holds besides tables: triggers, consumers and access keys. Since format 17.
+//!
+//! They are in a manifest of their own, as they are now. Other clusters read it only in order to restore, so its secrets never
+//! reach their catalogs otherwise. How far each reader was at an earlier moment is in the chunks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Archive, Recovery};
+use crate::{
+    catalog::{AccessKey, Catalog, Consumer, ShardKey, Table, TableStatus, Trigger},
+    delivery::Destination,
+    model::{
+        TableName, format,
+        id::{GroupId, TableId},
+    },
+    tree::CollectTree,
+};
+
+/// The content of the manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// By their ids.
+    pub keys: BTreeMap<String, AccessKey>,
+    /// Of the tables that the archive has.
+    pub readers: BTreeMap<TableId, Readers>,
+    /// The tables that the archive does not have.
+    pub without_backup: BTreeSet<TableName>,
+}
+
+/// The triggers and consumers of one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readers {
+    /// Each lists all shards of its streams, also those that it has not begun.
+    pub triggers: Vec<Trigger>,
+    /// By their names. They list their shards likewise, and have no members.
+    pub consumers: BTreeMap<String, Consumer>,
+    pub shards: BTreeMap<ShardKey, ArchivedShard>,
+}
+
+/// Where a shard lies in its partition's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedShard {
+    /// Its records come after this index.
+    pub opened: u64,
+    /// They come before this one.
+    pub closed: Option<u64>,
+    /// The partition that its partition was split from.
+    pub parent: Option<GroupId>,
+    /// See [`Catalog::reader_salt`].
+    pub reader_salt: u128,
+}
+
+impl Readers {
+    pub fn is_empty(&self) -> bool {
+        self.triggers.is_empty() && self.consumers.is_empty()
+    }
+
+    /// The names of the triggers; the id of one that has none.
+    pub fn trigger_names(&self) -> Vec<String> {
+        self.triggers.iter().map(Trigger::name_or_id).collect()
+    }
+
+    /// The tables that keep what the triggers give up.
+    pub fn failure_tables(&self) -> BTreeSet<TableName> {
+        self.triggers.iter().filter_map(failure_table).cloned().collect_tree()
+    }
+
+    /// Whether a reader finishes one shard before it begins the other.
+    pub fn precedes(&self, earlier: ShardKey, later: ShardKey) -> bool {
+        let parent_of = |group: &GroupId| {
+            let mut of_group = self.shards.iter().filter(|(shard, _)| shard.group == *group);
+            of_group.find_map(|(_, shard)| shard.parent)
+        };
+        let mut ancestors = std::iter::successors(parent_of(&later.group), parent_of);
+        (earlier.group == later.group && earlier < later) || ancestors.any(|group| group == earlier.group)
+    }
+}
+
+fn failure_table(trigger: &Trigger) -> Option<&TableName> {
+    match &trigger.settings.on_failure {
+        Some(Destination::Table(table)) => Some(table),
+        Some(Destination::Url(_)) | None => None,
+    }
+}
+
+impl Archive {
+    /// This cluster's tables that can be restored from its folder, or soon can.
+    fn restorable_tables(&self) -> BTreeSet<TableId> {
+        let histories = self.histories.values().filter(|history| history.folder == self.folder);
+        let windows =
+            histories.filter(|history| history.recovery.is_some()).map(|history| &history.definition);
+        let backups = self.backups.values().filter(|backup| backup.folder == self.folder);
+        let backups = backups.filter(|backup| backup.failure.is_none()).map(|backup| &backup.definition);
+        windows.chain(backups).map(|definition| definition.table).collect_tree()
+    }
+}
+
+impl Catalog {
+    /// What the manifest of this cluster's folder is to have.
+    pub fn service(&self) -> Service {
+        let of_table = |id: TableId| {
+            let present = self.tables.get(&id).map(|table| self.readers_of(table));
+            let readers = present.or_else(|| self.archive.former_readers.get(&id).cloned())?;
+            (!readers.is_empty()).then_some((id, readers))
+        };
+        Service {
+            keys: self.access_keys.iter().map(|(id, key)| (id.clone(), key.clone())).collect_tree(),
+            readers: self.archive.restorable_tables().into_iter().filter_map(of_table).collect_tree(),
+            without_backup: self.tables_without_backup().map(|table| table.name.clone()).collect_tree(),
+        }
+    }
+
+    /// The tables in use that have neither point-in-time recovery nor a backup.
+    pub fn tables_without_backup(&self) -> impl Iterator<Item = &Table> {
+        let restorable = self.archive.restorable_tables();
+        let in_use = self.names.keys().filter_map(|name| self.usable_table(name));
+        in_use.filter(move |table| !restorable.contains(&table.id))
+    }
+
+    fn readers_of(&self, table: &Table) -> Readers {
+        let mut readers = Readers::default();
+        for trigger in self.triggers.values().filter(|trigger| trigger.table == table.id) {
+            let shards =
+                trigger.streams.shards(table).map(|shard| (shard, trigger.progress_in(table, shard)));
+            readers.triggers.push(Trigger { shards: shards.collect_tree(), ..trigger.clone() });
+        }
+        readers.triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
+        for ((_, name), consumer) in self.consumers.iter().filter(|((of, _), _)| *of == table.id) {
+            let shards = consumer.all_shards(table);
+            readers
+                .consumers
+                .insert(name.clone(), Consumer { shards, members: BTreeMap::new(), ..consumer.clone() });
+        }
+        for stream in
+            table.streams.iter().filter(|_| !readers.triggers.is_empty() || !readers.consumers.is_empty())
+        {
+            for (group, shard) in &stream.shards {
+                let archived = ArchivedShard {
+                    opened: shard.opened,
+                    closed: shard.closed,
+                    parent: table.parents.get(group).copied(),
+                    reader_salt: self.reader_salt(*group),
+                };
+                readers.shards.insert(ShardKey { stream_ms: stream.stream_ms, group: *group }, archived);
+            }
+        }
+        readers
+    }
+
+    /// Keeps the triggers and consumers of a deleted table that is about to be forgotten, if the table can still be restored.
+    pub(in crate::catalog) fn keep_readers(&mut self, id: TableId) {
+        if self.format < format::SERVICE || !self.archive.restorable_tables().contains(&id) {
+            return;
+        }
+        let readers = self.tables.get(&id).map(|table| self.readers_of(table));
+        if let Some(readers) = readers.filter(|readers| !readers.is_empty()) {
+            self.archive.former_readers.insert(id, readers);
+        }
+    }
+
+    /// Raises the archive's version if the manifest may have changed, and forgets the readers that no restore can bring back.
+    pub(in crate::catalog) fn follow_service(&mut self, before: &Self) {
+        if self.format < format::SERVICE || self.archive.folder.is_empty() {
+            return;
+        }
+        let (now, was) = (&self.archive, &before.archive);
+        let has_lost_records =
+            now.histories.len() < was.histories.len() || now.backups.len() < was.backups.len();
+        if has_lost_records && !now.former_readers.is_empty() {
+            let restorable = now.restorable_tables();
+            self.archive.former_readers.retain(|table, _| restorable.contains(table));
+        }
+        let is_same = self.format == before.format
+            && self.tables.changes_since(&before.tables).is_empty()
+            && self.triggers.changes_since(&before.triggers).is_empty()
+            && self.consumers.changes_since(&before.consumers).is_empty()
+            && self.access_keys.changes_since(&before.access_keys).is_empty();
+        self.archive.version += u64::from(!is_same);
+    }
+
+    /// The failure tables that are to get point-in-time recovery because their triggers' tables have it, with its period.
+    pub fn unenrolled_failure_tables(&self) -> impl Iterator<Item = (TableId, u64)> {
+        self.triggers.values().filter(|_| self.format >= format::SERVICE).filter_map(|trigger| {
+            let source = self.tables.get(&trigger.table).filter(|table| table.deleted_ms.is_none())?;
+            let period_ms = source.archiving.recovery?.period_ms;
+            let failures = self.table(failure_table(trigger)?)?;
+            let is_due = !failures.archiving.was_enrolled && self.status(failures) != TableStatus::Creating;
+            is_due.then_some((failures.id, period_ms))
+        })
+    }
+
+    /// Each failure table is enrolled only once, so an operator can still turn its recovery off.
+    pub(super) fn enroll_failure_tables(&mut self, now_ms: u64) {
+        let since_ms = self.fresh_ms(now_ms);
+        for (id, period_ms) in self.unenrolled_failure_tables().collect::<Vec<_>>() {
+            let Some(table) = self.tables.get_mut(&id) else { continue };
+            table.archiving.was_enrolled = true;
+            table.archiving.recovery.get_or_insert(Recovery { since_ms, period_ms });
+        }
+    }
+}
