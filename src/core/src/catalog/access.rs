@@ -179,6 +179,8 @@ pub enum AccessCommand {
     Rotated(NodeId, u64),
     /// Stores the authority, unless there is one.
     Authority(Authority),
+    /// Adds those of a lost cluster's access keys that do not exist here, by their ids. Since format 17.
+    RestoreKeys(BTreeMap<String, AccessKey>),
 }
 
 impl Catalog {
@@ -267,6 +269,7 @@ impl Catalog {
                 }
             }
             AccessCommand::Authority(authority) => self.authority = self.authority.take().or(Some(authority)),
+            AccessCommand::RestoreKeys(keys) => self.restore_access_keys(keys),
         }
         Ok(Outcome::Done)
     }

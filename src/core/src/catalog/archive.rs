@@ -24,6 +24,7 @@ mod history;
 mod job;
 mod manifest;
 mod recipe;
+mod restored;
 mod service;
 mod settings;
 mod source;
@@ -44,6 +45,7 @@ pub use self::{
     },
     manifest::{Manifest, ManifestKind, Record},
     recipe::{Cut, Needed, Piece, Recipe, Span},
+    restored::{RestoredReaders, Resumption, ServiceRestore},
     service::{ArchivedShard, Readers, Service},
     settings::FormerSettings,
     source::{NoSource, Source, SourceQuery, Sources, cluster_of, is_folder},
@@ -131,6 +133,8 @@ pub enum ArchiveCommand {
     DateSettings,
     /// Gives point-in-time recovery to the failure tables that are due for it. Since format 17, as are all that follow.
     EnrollFailureTables,
+    /// Gives the table of a restore its triggers and consumers, and completes the notes of the restore.
+    RestoreReaders { id: RecordId, readers: Box<RestoredReaders> },
 }
 
 /// The errors that DynamoDB has for backups, exports and imports.
@@ -287,6 +291,7 @@ impl Catalog {
             }
             ArchiveCommand::DateSettings => self.archive.date_settings(now_ms),
             ArchiveCommand::EnrollFailureTables => self.enroll_failure_tables(now_ms),
+            ArchiveCommand::RestoreReaders { id, readers } => self.restore_readers(id, *readers, now_ms),
         }
         Ok(Outcome::Done)
     }

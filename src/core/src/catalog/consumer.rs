@@ -26,7 +26,7 @@ pub(crate) const CONSUMERS_PER_TABLE_MAX: usize = 50;
 /// Most members of one consumer. Our limit.
 pub(crate) const MEMBERS_MAX: usize = 256;
 /// The lower half of the epoch of a shard that its first owner has finished.
-const ENDED_BY_FIRST_OWNER: u32 = 2;
+pub(super) const ENDED_BY_FIRST_OWNER: u32 = 2;
 
 /// The key of a consumer: its table and its name.
 pub type ConsumerKey = (TableId, String);

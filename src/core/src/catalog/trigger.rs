@@ -387,7 +387,7 @@ impl ShardStart {
 }
 
 impl ShardProgress {
-    fn starting(start: ShardStart) -> Self {
+    pub(super) fn starting(start: ShardStart) -> Self {
         let copy = match start {
             ShardStart::Copy { salt, .. } => Some(CopyProgress::new(salt)),
             ShardStart::Horizon | ShardStart::At(_) => None,
@@ -395,7 +395,7 @@ impl ShardProgress {
         Self { lanes: vec![LaneProgress::at(start.cursor())], ..Self::default() }.with_copy(copy)
     }
 
-    fn with_copy(self, copy: Option<CopyProgress>) -> Self {
+    pub(super) fn with_copy(self, copy: Option<CopyProgress>) -> Self {
         Self { copied_items: copy.is_some().then_some(0), copy, ..self }
     }
 

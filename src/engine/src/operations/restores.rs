@@ -99,7 +99,7 @@ pub async fn plan(
         .iter()
         .try_for_each(|action| caller.authorize_action(&format!("dynamodb:{action}"), &definition.name))?;
     let restore =
-        Restore { source, backup, cut, target: Target { definition, is_filled: false }, items, requested_ms };
+        Restore { source, backup, cut, target: Target { definition, is_filled: false }, items, requested_ms, service: None };
     Ok(PlannedRestore { restore, partitions: partitions.max(1) })
 }
 

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     catalog::{Catalog, Command, IndexCommand, NewIndex, Options, Table},
-    model::{AttributeName, KeySchema, StreamViewType, TableName, id::TableId},
+    model::{AttributeName, KeySchema, StreamViewType, TableName, id::TableId, limits::RETENTION_MS},
 };
 
 /// A table's definition.
@@ -59,6 +59,26 @@ impl Definition {
             now_ms,
         };
         Command::Index(IndexCommand::CreateTable { table: Box::new(table), indexes: self.indexes.clone() })
+    }
+
+    /// Names the settings that a restore without settings leaves behind; `None`: the table has none of them.
+    pub fn note_on_settings(&self) -> Option<String> {
+        let options = &self.options;
+        let settings = [
+            (self.stream.is_some(), "the stream"),
+            (self.retention_ms > RETENTION_MS, "the long retention"),
+            (options.records_writers, "the recording of writers"),
+            (self.expiry.is_some(), "time to live"),
+            (self.period_ms.is_some(), "point-in-time recovery"),
+            (!options.tags.is_empty(), "tags"),
+            (!options.policies.is_empty(), "resource policies"),
+            (options.deletion_protected, "deletion protection"),
+            (options.class.is_some(), "the table class"),
+        ];
+        let names: Vec<&str> =
+            settings.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect();
+        (!names.is_empty())
+            .then(|| format!("these settings are not restored without --with-settings: {}", names.join(", ")))
     }
 }
 

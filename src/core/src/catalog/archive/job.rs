@@ -1,7 +1,8 @@
 //! Jobs: restores, exports and imports. The catalog's leader runs them, and the next one continues.
 //!
 //! ```text
-//!   StartJob ──► waits for its recipe ──► runs ──► Filled ──► the partitions log the new revision ──► EndJob
+//!   StartJob ──► waits for its recipe ──► runs ──► Filled ──► the partitions log the new revision
+//!            ──► (a restore: RestoreReaders) ──► EndJob
 //! ```
 //!
 //! A table is filled at one revision of its indexes. `Filled` raises it, and the table becomes usable only once all
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Archive, ArchiveFault, Cut, Definition, RecordId, Recovery};
+use super::{Archive, ArchiveFault, Cut, Definition, RecordId, Recovery, ServiceRestore};
 use crate::{
     catalog::{Catalog, Command, Refusal, Stream},
     model::{
@@ -68,6 +69,9 @@ pub struct Restore {
     /// The moment that was asked for, if the cut has the stamp of its [landmark](super::Landmark). Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_ms: Option<u64>,
+    /// Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ServiceRestore>,
 }
 
 impl Restore {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Archive, Recovery};
+use super::{Archive, Recovery, RestoredReaders};
 use crate::{
     catalog::{AccessKey, Catalog, Consumer, ShardKey, Table, TableStatus, Trigger},
     delivery::Destination,
@@ -67,14 +67,25 @@ impl Readers {
         self.triggers.iter().filter_map(failure_table).cloned().collect_tree()
     }
 
-    /// Whether a reader finishes one shard before it begins the other.
-    pub fn precedes(&self, earlier: ShardKey, later: ShardKey) -> bool {
-        let parent_of = |group: &GroupId| {
-            let mut of_group = self.shards.iter().filter(|(shard, _)| shard.group == *group);
-            of_group.find_map(|(_, shard)| shard.parent)
-        };
-        let mut ancestors = std::iter::successors(parent_of(&later.group), parent_of);
-        (earlier.group == later.group && earlier < later) || ancestors.any(|group| group == earlier.group)
+    /// Gives the triggers other failure tables. Errors: those of `renamed`.
+    pub fn rename_failure_tables<E>(
+        &mut self,
+        renamed: impl Fn(&TableName) -> Result<TableName, E>,
+    ) -> Result<(), E> {
+        for trigger in &mut self.triggers {
+            if let Some(Destination::Table(table)) = &mut trigger.settings.on_failure {
+                *table = renamed(table)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The result of a restore that brings none of these readers, for this reason.
+    pub fn left_behind(&self, why: &str) -> RestoredReaders {
+        let triggers = self.trigger_names().into_iter().map(|name| format!("trigger {name}"));
+        let consumers = self.consumers.keys().map(|name| format!("consumer {name}"));
+        let notes = triggers.chain(consumers).map(|reader| format!("{reader} is not restored: {why}"));
+        RestoredReaders { notes: notes.collect(), ..RestoredReaders::default() }
     }
 }
 
@@ -101,8 +112,7 @@ impl Catalog {
     /// What the manifest of this cluster's folder is to have.
     pub fn service(&self) -> Service {
         let of_table = |id: TableId| {
-            let present = self.tables.get(&id).map(|table| self.readers_of(table));
-            let readers = present.or_else(|| self.archive.former_readers.get(&id).cloned())?;
+            let readers = self.archived_readers(id);
             (!readers.is_empty()).then_some((id, readers))
         };
         Service {
@@ -110,6 +120,12 @@ impl Catalog {
             readers: self.archive.restorable_tables().into_iter().filter_map(of_table).collect_tree(),
             without_backup: self.tables_without_backup().map(|table| table.name.clone()).collect_tree(),
         }
+    }
+
+    /// The triggers and consumers that one of this cluster's tables has, or had when the catalog forgot it.
+    pub fn archived_readers(&self, id: TableId) -> Readers {
+        let present = self.tables.get(&id).map(|table| self.readers_of(table));
+        present.or_else(|| self.archive.former_readers.get(&id).cloned()).unwrap_or_default()
     }
 
     /// The tables in use that have neither point-in-time recovery nor a backup.
