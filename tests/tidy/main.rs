@@ -21,6 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("search", "model stream delivery"),
     ("undo", "model stream"),
     ("catalog", "model stream delivery access"),
+    ("undelivered", "model stream partition delivery catalog archive"),
     ("encryption", "model"),
     ("platform", ""),
     ("log", "model::id encryption platform"),
@@ -45,7 +46,10 @@ const LAYERS: &[(&str, &str)] = &[
     ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft rpc runtime storage node"),
     ("feeds", "model expression partition stream delivery catalog rpc runtime node telemetry http_client"),
-    ("backups", "model expression partition stream catalog log raft node archive objects import"),
+    (
+        "backups",
+        "model expression partition stream catalog log raft node archive objects import undelivered delivery",
+    ),
     ("guard", "model stream access catalog rpc tls node feeds"),
     (
         "operations",

@@ -20,4 +20,5 @@ pub mod planner;
 pub mod search;
 pub mod stream;
 pub mod tree;
+pub mod undelivered;
 pub mod undo;

@@ -1,0 +1,247 @@
+//! Decides how far one archived trigger or consumer was, from its record in the manifest and its checkpoints in the chunks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use super::Scope;
+use crate::{
+    catalog::{
+        Consumer, ConsumerShard, ShardKey, ShardPosition, ShardProgress, Streams, Trigger,
+        archive::{ArchivedShard, RestoredReaders, Resumption},
+    },
+    model::{format, id::TableId},
+    partition::{Checkpoint, DueChange, lane_of},
+    stream::Cursor,
+};
+
+/// An archived reader, and what the first pass has found about it.
+#[derive(Debug)]
+pub(super) struct Reader {
+    kind: Kind,
+    /// For each shard, the checkpoint that was stored at the moment.
+    checkpoints: BTreeMap<ShardKey, Checkpoint>,
+    /// The shards that it had finished, because it had begun a later one.
+    finished: BTreeSet<ShardKey>,
+    /// For each shard, the last of its records that had expired.
+    expired: BTreeMap<ShardKey, Expired>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Trigger(Box<Trigger>),
+    Consumer(String, Consumer),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Expired {
+    cursor: Cursor,
+    /// Whether the chunks would have the checkpoint of a reader that got this record.
+    has_checkpoints: bool,
+}
+
+/// Where a reader was in a shard that it had not finished.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    /// The next record of each lane. A consumer has one lane.
+    lanes: Vec<Cursor>,
+    /// The first record that the reader is known to have waited for. A reader that starts with the oldest record has none.
+    awaited: Option<Cursor>,
+    /// See [`Resumption::copy_salt`].
+    pub copy_salt: Option<u64>,
+    /// Whether records had expired before the reader got them.
+    pub has_gap: bool,
+}
+
+impl Position {
+    /// The cursor of the slowest lane.
+    pub(super) fn slowest(&self) -> Cursor {
+        self.lanes.iter().copied().min().unwrap_or_default()
+    }
+
+    /// Whether the reader had not got a change.
+    pub(super) fn lacks(&self, cursor: Cursor, stored_key: &[u8]) -> bool {
+        self.lanes[lane_of(stored_key, self.lanes.len())] <= cursor
+    }
+}
+
+impl fmt::Display for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.kind {
+            Kind::Trigger(trigger) => write!(f, "trigger {}", trigger.name_or_id()),
+            Kind::Consumer(name, _) => write!(f, "consumer {name}"),
+        }
+    }
+}
+
+impl Reader {
+    pub(super) fn of_trigger(trigger: Trigger) -> Self {
+        Self::new(Kind::Trigger(Box::new(trigger)))
+    }
+
+    pub(super) fn of_consumer(name: String, consumer: Consumer) -> Self {
+        Self::new(Kind::Consumer(name, consumer))
+    }
+
+    fn new(kind: Kind) -> Self {
+        Self { kind, checkpoints: BTreeMap::new(), finished: BTreeSet::new(), expired: BTreeMap::new() }
+    }
+
+    /// Why it cannot be restored; `None`: it can.
+    pub(super) fn obstacle(&self, scope: Scope) -> Option<&'static str> {
+        let streams = match &self.kind {
+            // Its transactions are not in the restored tables, and its start is not known any more.
+            Kind::Consumer(_, consumer) if consumer.transactions && consumer.created_ms > scope.time_ms => {
+                return Some("it acknowledges in transactions, and was created after that moment");
+            }
+            Kind::Consumer(_, consumer) => consumer.streams,
+            Kind::Trigger(trigger) => trigger.streams,
+        };
+        let reads_another = matches!(streams, Streams::Only(stream_ms) if stream_ms != scope.stream_ms);
+        reads_another.then_some("it reads only a stream that was not on at that moment")
+    }
+
+    /// The id of its checkpoints in a shard, without the salt; `None`: it does not read the shard.
+    pub(super) fn checkpoint_id(&self, table: TableId, shard: ShardKey) -> Option<u128> {
+        match &self.kind {
+            Kind::Trigger(trigger) => trigger.shards.contains_key(&shard).then_some(trigger.id.0),
+            Kind::Consumer(name, consumer) => {
+                Some(ConsumerShard::reader_id(table, name, consumer.shards.get(&shard)?.epoch))
+            }
+        }
+    }
+
+    /// Whether it could see a change that an earlier restore has logged.
+    pub(super) fn admits(&self, change: &DueChange, attempt: u64) -> bool {
+        let ticket = match &self.kind {
+            Kind::Trigger(trigger) => trigger.due,
+            Kind::Consumer(_, consumer) => consumer.due,
+        };
+        ticket.is_some_and(|ticket| change.is_for(ticket, attempt))
+    }
+
+    pub(super) fn has_missed_stream(&self) -> bool {
+        matches!(&self.kind, Kind::Consumer(_, consumer) if consumer.has_missed_stream)
+    }
+
+    pub(super) fn has_checkpoint(&self, shard: ShardKey) -> bool {
+        self.checkpoints.contains_key(&shard)
+    }
+
+    /// Notes a checkpoint that was logged before all that it knows. `earlier`: the shards that come before its shard.
+    pub(super) fn note_checkpoint(
+        &mut self,
+        shard: ShardKey,
+        checkpoint: &Checkpoint,
+        earlier: Vec<ShardKey>,
+    ) {
+        // A partition ignores a checkpoint whose version is lower than that of the stored one.
+        let counts = self.checkpoints.get(&shard).is_none_or(|later| later.version() < checkpoint.version());
+        if counts {
+            self.checkpoints.insert(shard, checkpoint.clone());
+        }
+        // A trigger that was rewound since must read the earlier shards again.
+        let is_outdated = match &self.kind {
+            Kind::Trigger(trigger) => {
+                trigger.shards.get(&shard).is_some_and(|listed| checkpoint.epoch < listed.epoch)
+            }
+            Kind::Consumer(..) => false,
+        };
+        if !is_outdated {
+            self.finished.extend(earlier);
+        }
+    }
+
+    /// Notes an expired record that was logged before all that it knows.
+    pub(super) fn note_expired(&mut self, shard: ShardKey, cursor: Cursor, has_checkpoints: bool) {
+        self.expired.entry(shard).or_insert(Expired { cursor, has_checkpoints });
+    }
+
+    /// `None`: it had finished the shard, or does not read it.
+    pub(super) fn position(&self, key: ShardKey, shard: &ArchivedShard) -> Option<Position> {
+        if self.finished.contains(&key) {
+            return None;
+        }
+        let first = Cursor::after_entry(shard.opened);
+        let checkpoint = self.checkpoints.get(&key);
+        let mut position = match &self.kind {
+            Kind::Trigger(trigger) => trigger_position(trigger.shards.get(&key)?, checkpoint, first)?,
+            Kind::Consumer(_, consumer) => {
+                consumer_position(consumer.shards.get(&key)?, checkpoint, first, consumer.transactions)?
+            }
+        };
+        let expired =
+            self.expired.get(&key).filter(|expired| expired.has_checkpoints || checkpoint.is_some());
+        if let Some((expired, awaited)) = expired.zip(position.awaited) {
+            position.has_gap |= awaited <= expired.cursor;
+        }
+        Some(position)
+    }
+
+    /// Adds it to the readers that are restored.
+    pub(super) fn add_to(&self, restored: &mut RestoredReaders, resumption: Resumption) {
+        match &self.kind {
+            Kind::Trigger(trigger) => {
+                restored
+                    .triggers
+                    .push((Trigger { shards: BTreeMap::new(), ..(**trigger).clone() }, resumption));
+            }
+            Kind::Consumer(name, consumer) => {
+                let consumer = Consumer { shards: BTreeMap::new(), ..consumer.clone() };
+                restored.consumers.push((name.clone(), consumer, resumption));
+            }
+        }
+    }
+}
+
+/// A trigger's position in a shard that begins at `first`. `listed`: its progress in the manifest.
+fn trigger_position(
+    listed: &ShardProgress,
+    checkpoint: Option<&Checkpoint>,
+    first: Cursor,
+) -> Option<Position> {
+    // A checkpoint of a lower epoch is from before a rewind.
+    let current = checkpoint.filter(|checkpoint| checkpoint.epoch >= listed.epoch);
+    let logged: Option<ShardProgress> =
+        current.and_then(|checkpoint| format::decode(&checkpoint.position).ok());
+    let progress = logged.as_ref().unwrap_or(listed);
+    if listed.is_done || progress.is_done {
+        return None;
+    }
+    let mut lanes: Vec<Cursor> = progress.lanes.iter().map(|lane| lane.next.unwrap_or(first)).collect();
+    if lanes.is_empty() {
+        lanes.push(first);
+    }
+    let copy_salt = progress.copy.as_ref().map(|copy| copy.salt);
+    Some(Position { lanes, awaited: progress.cursor(), copy_salt, has_gap: false })
+}
+
+/// The same for a consumer.
+fn consumer_position(
+    listed: &ConsumerShard,
+    checkpoint: Option<&Checkpoint>,
+    first: Cursor,
+    has_transactions: bool,
+) -> Option<Position> {
+    let logged: Option<ShardPosition> =
+        checkpoint.and_then(|checkpoint| format::decode(&checkpoint.position).ok());
+    let is_current = checkpoint.is_some_and(|checkpoint| checkpoint.epoch >= listed.epoch);
+    // The restored tables have exactly the transactions up to the moment, but the manifest may be from a later time.
+    let may_be_later = has_transactions && logged.is_none() && listed.had_previous_owner();
+    let position = match logged {
+        Some(logged) if has_transactions => logged,
+        Some(logged) if is_current && !listed.position.is_done() => logged,
+        // The log may lack what was acknowledged when the shard last changed hands.
+        Some(logged) => logged.max(listed.position.clone()),
+        None => listed.position.clone(),
+    };
+    if position.is_done() && !may_be_later {
+        return None;
+    }
+    let awaited = position.cursor();
+    let next = awaited.filter(|_| !may_be_later).unwrap_or(first);
+    let copy_salt = matches!(position, ShardPosition::Copying { .. }).then_some(0);
+    let has_gap = ConsumerShard { position, ..listed.clone() }.owes_fork_gap();
+    Some(Position { lanes: vec![next], awaited, copy_salt, has_gap })
+}
