@@ -9,7 +9,7 @@
 //! | | writes manifests, merges chunks, and deletes what nothing needs | `manifests`, `merger`, `tidy` |
 //! | | turns on point-in-time recovery for failure tables | `enrollment` |
 //! | | finds the records of other clusters | `discovery` |
-//! | | restores, exports and imports | `jobs`, `restore`, `export`, `import` |
+//! | | restores, exports and imports | `jobs`, `restore`, `readers`, `export`, `import` |
 //!
 //! Each loop has a file, and decides by `catalog::archive` and `core::archive`, which are pure. No client waits for the store, except one that reads the old records of a long stream.
 
@@ -30,6 +30,7 @@ mod landmarks;
 mod manifests;
 mod marker;
 mod merger;
+mod readers;
 mod restore;
 mod rights;
 mod run;
@@ -42,6 +43,7 @@ use std::time::Duration;
 
 pub(crate) use discovery::discover;
 pub(crate) use export::{Selection, manifest_key, root as export_folder};
+pub(crate) use readers::{readers_in, service_in};
 
 use crate::node::Node;
 

@@ -9,7 +9,7 @@ use watertable_core::catalog::{
     archive::{ArchiveCommand, Job, RecordId, Task},
 };
 
-use super::{export, import, restore, run::Run};
+use super::{export, import, readers, restore, run::Run};
 use crate::node::Node;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -79,6 +79,9 @@ async fn execute(run: &Run<'_>, job: &Job) {
             node.mark_table(target.definition.table, true).await
         };
         run.persistently(marked).await;
+        if let Task::Restore(restore) = &job.task {
+            result = Box::pin(readers::restore(run, restore)).await;
+        }
         if run.progress().errors > 0 {
             result = Err(import::bad_items());
         }

@@ -226,6 +226,10 @@ impl Feeds {
         self.node.catch_up().await?; // the consumer, or its table, may just have been deleted at another node
         let catalog = self.node.catalog();
         let table = catalog.table_read_by(&options.table, &options.name).ok_or_else(Error::no_table)?;
+        if table.archiving.filled_by.is_some() {
+            // A new consumer would take the place of the one that the restore is about to bring back.
+            return Err(Error::unavailable("the table is being restored or imported"));
+        }
         let timeline = ReadTimeline::of(table);
         let exists = catalog.consumers.contains_key(&(table.id, options.name.clone()));
         let (streams, positions) =
