@@ -48,7 +48,7 @@ pub use self::{
     restored::{RestoredReaders, Resumption, ServiceRestore},
     service::{ArchivedShard, Readers, Service},
     settings::FormerSettings,
-    source::{NoSource, Source, SourceQuery, Sources, cluster_of, is_folder},
+    source::{NoSource, Source, SourceQuery, Sources, cluster_of, is_folder, newest_folder},
 };
 use super::{Catalog, Command, Map, Outcome, Refusal};
 use crate::model::{

@@ -3,8 +3,11 @@
 //! Invariants:
 //! - The newest state is taken only where it is beyond doubt. Otherwise the refusal lists the candidates, each with the flag
 //!   that picks it.
+//! - The names of the new tables never make the choice between two sources (`cluster`).
 //! - All tables come from one cluster, and from one moment, so transactions are whole. A deleted table stays as it was at its end.
 //! - No table is dropped in silence: it is a source, left out (which fails the restore), or passed over with a reason.
+
+mod cluster;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,8 +36,12 @@ pub struct SourceQuery {
     pub from: Option<String>,
     /// The history of the only table. It is taken even if it has flaws.
     pub window: Option<HistoryId>,
-    /// Whether the new tables get the same names. Tables that exist here are then no sources.
+    /// Whether the new tables get the same names. A restore of this kind that has begun then goes on.
     pub keeps_names: bool,
+    /// Whether a name means the table that has it here, whatever other clusters have had. That is DynamoDB's rule.
+    pub means_table_in_use: bool,
+    /// Whether a cluster that was created after all others had ended is beyond doubt.
+    pub prefers_successor: bool,
     /// The folders whose manifest of tables cannot be read, and why. The empty name stands for all.
     pub unreadable: BTreeMap<String, String>,
     pub now_ms: u64,
@@ -93,6 +100,12 @@ enum Verdict {
 pub fn cluster_of(folder: &str) -> &str {
     let id = folder.rsplit_once('-').map_or(folder, |(id, _)| id);
     id.split('.').next().unwrap_or(id)
+}
+
+/// The newest of some folders that `from` names: by the id of their cluster, or by its own name.
+pub fn newest_folder<'a>(archive: &Archive, folders: &'a [String], from: &str) -> Option<&'a String> {
+    let named = folders.iter().filter(|folder| *folder == from || cluster_of(folder) == from);
+    named.max_by_key(|folder| rank_of(archive, folder))
 }
 
 /// Whether a name is that of a cluster's folder.
@@ -189,8 +202,14 @@ impl Catalog {
         });
         let is_in_own_folder =
             |it: &Source| self.archive.histories[&it.history].folder == self.archive.folder;
-        let is_certain = query.window.is_some()
-            || sources.as_ref().is_ok_and(|it| it.tables.iter().all(is_in_own_folder) && !query.keeps_names);
+        // A new cluster's empty tables may stand in for the lost ones, of which only the unreadable manifest knows.
+        let has_items =
+            |source: &Source| query.means_table_in_use || self.archive.size(source.history).0.items > 0;
+        let is_in_use_here = |sources: &Sources| {
+            sources.tables.iter().all(is_in_own_folder) && sources.tables.iter().any(has_items)
+        };
+        let is_certain =
+            query.window.is_some() || (!query.keeps_names && sources.as_ref().is_ok_and(is_in_use_here));
         let matters = |folder: &&String| {
             folder.is_empty()
                 || query.from.as_ref().is_none_or(|from| from == *folder || from == cluster_of(folder))
@@ -257,57 +276,6 @@ impl Catalog {
             }
         }
         Ok(())
-    }
-
-    fn choose_cluster<'a>(&self, query: &SourceQuery, all: &'a [Candidate]) -> Result<&'a str, NoSource> {
-        let narrowed = |from: Vec<&'a Candidate<'a>>, keeps: &dyn Fn(&Candidate) -> bool| {
-            if from.iter().any(|it| keeps(it)) {
-                from.into_iter().filter(|it| keeps(it)).collect()
-            } else {
-                from
-            }
-        };
-        let own_cluster = self.cluster_id.split('.').next().unwrap_or_default();
-        let is_taken = |it: &Candidate| it.cluster() == own_cluster && self.table(it.name()).is_some();
-        let fitting = narrowed(all.iter().collect(), &|it| !(query.keeps_names && is_taken(it)));
-        // A window that ends before the moment still counts: it may be that of the lost cluster, which a rehearsal has outlived.
-        let existed = |it: &Candidate, ms| it.history.definition.created_ms <= ms || it.has(ms);
-        let fitting = narrowed(fitting, &|it| query.time_ms.is_none_or(|ms| existed(it, ms)));
-        let (own, others): (Vec<&Candidate>, Vec<&Candidate>) =
-            fitting.iter().partition(|it| it.cluster() == own_cluster);
-        // A rehearsal creates its tables after their originals.
-        let is_copy = |other: &&Candidate| {
-            let created_ms = other.history.definition.created_ms;
-            own.iter().any(|it| it.name() == other.name() && it.history.definition.created_ms < created_ms)
-        };
-        if let Some(first) =
-            own.first().filter(|_| own.iter().any(|it| it.is_live) || others.iter().all(is_copy))
-        {
-            return Ok(first.cluster());
-        }
-        let clusters: BTreeSet<&str> = fitting.iter().map(|it| it.cluster()).collect();
-        match (clusters.first(), clusters.len(), query.tables.first()) {
-            (Some(only), 1, _) => Ok(only),
-            (None, ..) if query.from.is_some() => Err(refused(
-                ArchiveFault::TableNotFound,
-                "--from names no cluster and no folder with such a table: see `watertable backup list`"
-                    .to_owned(),
-            )),
-            (None, _, Some(table)) => Err(NoSource::Refused(ArchiveFault::no_table(table))),
-            (None, _, None) => Err(refused(
-                ArchiveFault::TableNotFound,
-                "the archive has no table with point-in-time recovery: is it the right one?".to_owned(),
-            )),
-            (Some(_), ..) => {
-                let describe = |cluster: &&str| describe_cluster(cluster, &fitting, *cluster == own_cluster);
-                let listed: Vec<String> = clusters.iter().map(describe).collect();
-                let message = format!(
-                    "Several clusters have such tables. Pick one on the command line: {}",
-                    listed.join("; ")
-                );
-                Err(refused(ArchiveFault::RecoveryUnavailable, message))
-            }
-        }
     }
 
     fn choose_tables(
@@ -505,15 +473,6 @@ fn two_pasts(histories: &[&Candidate], newest: &Candidate) -> Option<Verdict> {
         let why = format!("copies of the cluster have run side by side{}", offers(histories.iter().copied()));
         Verdict::LeaveOut(ArchiveFault::RecoveryUnavailable, why)
     })
-}
-
-fn describe_cluster(cluster: &str, candidates: &[&Candidate], is_own: bool) -> String {
-    let of_it = || candidates.iter().filter(|it| it.cluster() == cluster);
-    let count = of_it().map(|candidate| candidate.name()).collect_tree::<BTreeSet<_>>().len();
-    let created = of_it().map(|it| it.history.definition.created_ms).min().map(time).unwrap_or_default();
-    let end = of_it().filter_map(|it| it.end_ms()).max().map_or("no moment".to_owned(), time);
-    let own = if is_own { " (this one)" } else { "" };
-    format!("--from {cluster}{own} has {count}, first created at {created}, up to {end}")
 }
 
 #[cfg(test)]

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::{
-    catalog::archive::{Archived, Base, Flaw, FlawKind, Landmark, Member, Part, Progress, Recovery},
+    catalog::archive::{
+        Archived, Base, Cut, Flaw, FlawKind, Job, Landmark, Member, Part, Progress, Recovery, Restore, Size,
+        Target, Task,
+    },
     model::{HashRange, id::GroupId},
 };
 
@@ -36,6 +39,7 @@ impl Scene {
             scanned: *times.end(),
             stamp_ms: last_ms,
             covered_ms: last_ms,
+            size: Size { items: 1, bytes: 1 },
             ..Archived::default()
         };
         let base = Base {
@@ -53,6 +57,29 @@ impl Scene {
         self
     }
 
+    /// The table of the history that was added last has no items.
+    fn emptied(mut self) -> Self {
+        let id = HistoryId(self.0.archive.histories.len() as u64 - 1);
+        self.0.archive.progress.get_mut(&(id, GROUP)).unwrap().log.size = Size::default();
+        self
+    }
+
+    /// This cluster's table was restored from the first history.
+    fn restored_at(mut self, time: u64) -> Self {
+        let definition = self.0.definition(self.0.tables.values().next().unwrap());
+        let restore = Restore {
+            source: definition.name.clone(),
+            backup: None,
+            cut: Cut { history: HistoryId(0), time_ms: Some(time * 1000), since_ms: None, recipe: None },
+            target: Target { definition, is_filled: true },
+            items: 1,
+            requested_ms: None,
+            service: None,
+        };
+        self.0.archive.jobs.insert(RecordId::default(), Job::new(Task::Restore(restore)));
+        self
+    }
+
     /// `words`: tables, and flags as the command has them.
     fn restore(&self, words: &str) -> String {
         let mut query = SourceQuery { keeps_names: true, now_ms: NOW * 1000, ..SourceQuery::default() };
@@ -62,6 +89,8 @@ impl Scene {
                 Some(("--from", from)) => query.from = Some(from.to_owned()),
                 Some(("--window", id)) => query.window = Some(HistoryId(id.parse().unwrap())),
                 Some(("--suffix", _)) => query.keeps_names = false,
+                Some(("--in-use", _)) => query.means_table_in_use = true,
+                Some(("--drill", _)) => query.prefers_successor = true,
                 Some((_, folder)) => _ = query.unreadable.insert(folder.to_owned(), "damaged".to_owned()),
                 None => _ = query.tables.insert(TableName::parse(word).unwrap()),
             }
@@ -167,12 +196,72 @@ fn a_table_that_a_new_cluster_has_made_and_deleted_does_not_hide_the_lost_one() 
 
 #[test]
 fn a_table_in_use_is_restored_to_the_present_unless_it_is_the_target() {
-    let scene =
-        Scene::new("own-1").with("live-1", "table1", 10..=500, None).with("own-1", "table1", 600..=990, None);
+    let scene = Scene::new("own-1")
+        .with("live-1", "table1", 10..=500, None)
+        .with("own-1", "table1", 600..=990, None)
+        .restored_at(500);
     assert_eq!(scene.restore("--suffix="), "table1 of own-1 at now");
     assert_eq!(scene.restore("--suffix= --time=995"), "table1 of own-1 at 995");
     assert_eq!(scene.restore("--suffix= --time=100"), "table1 of live-1 at 100");
     assert_eq!(scene.restore(""), "table1 of live-1 at 500", "a command that is run again goes on");
+}
+
+#[test]
+fn a_new_cluster_s_table_does_not_stand_in_for_the_lost_one_whatever_the_target() {
+    let lost = || Scene::new("own-1").with("live-1", "table1", 10..=500, None);
+    let in_use = lost().with("own-1", "table1", 600..=990, None);
+    let empty = lost().with("own-1", "table1", 600..=990, None).emptied();
+    for mut scene in [in_use, empty] {
+        let recovery = Recovery { since_ms: 600_000, period_ms: NOW * 1000 };
+        scene.0.tables.values_mut().for_each(|table| table.archiving.recovery = Some(recovery));
+        for words in ["", "--suffix=", "table1", "table1 --suffix="] {
+            scene.assert_refuses(
+                words,
+                &["--from live has 1 with about 1 items", "--from own (this one) has"],
+            );
+        }
+        assert_eq!(scene.restore("--from=live --suffix="), "table1 of live-1 at 500");
+        assert_eq!(scene.restore("--from=own --suffix="), "table1 of own-1 at now");
+        assert_eq!(scene.restore("table1 --suffix= --in-use="), "table1 of own-1 at now");
+    }
+}
+
+#[test]
+fn a_cluster_that_runs_beside_this_one_is_a_doubt_only_while_this_one_is_empty() {
+    let scene =
+        Scene::new("own-1").with("live-1", "table1", 10..=990, None).with("own-1", "table1", 600..=990, None);
+    assert_eq!(scene.restore("--suffix="), "table1 of own-1 at now");
+    scene.emptied().assert_refuses("--suffix=", &["--from live has"]);
+}
+
+#[test]
+fn empty_tables_are_not_taken_while_a_manifest_cannot_be_read() {
+    let scene = Scene::new("own-1").with("own-1", "table1", 600..=990, None).emptied();
+    scene.assert_refuses("--suffix= unreadable=live-1", &["cannot be read"]);
+    assert_eq!(scene.restore("--suffix= --from=own unreadable=live-1"), "table1 of own-1 at now");
+}
+
+#[test]
+fn a_table_that_was_restored_from_the_last_state_and_then_deleted_comes_back_from_this_cluster() {
+    let scene = || {
+        Scene::new("own-1").with("live-1", "orders", 10..=500, None).with(
+            "own-1",
+            "orders",
+            600..=700,
+            DELETED,
+        )
+    };
+    assert_eq!(scene().restored_at(499).restore("orders"), "orders of own-1 at 700");
+    scene().restored_at(100).assert_refuses("orders", &["--from live has"]);
+}
+
+#[test]
+fn a_drill_takes_the_cluster_that_has_succeeded_the_lost_one() {
+    let lost = || Scene::new("").with("live-1", "orders", 10..=500, None);
+    let replaced = lost().with("next-1", "orders", 600..=990, None);
+    assert_eq!(replaced.restore("--drill="), "orders of next-1 at 990");
+    replaced.assert_refuses("", &["--from live has", "--from next has"]);
+    lost().with("copy-1", "orders", 400..=990, None).assert_refuses("--drill=", &["--from live has"]);
 }
 
 #[test]
@@ -237,8 +326,16 @@ fn a_table_that_only_a_former_folder_has_is_passed_over_after_its_period() {
 #[test]
 fn a_table_that_only_another_cluster_has_is_named() {
     let scene =
-        Scene::new("own-1").with("live-1", "pay", 10..=500, None).with("own-1", "table1", 600..=990, None);
+        Scene::new("own-1").with("live-1", "pay", 10..=990, None).with("own-1", "table1", 600..=990, None);
     assert_eq!(scene.restore("--suffix="), "table1 of own-1 at now, not pay");
+}
+
+#[test]
+fn all_tables_do_not_mean_this_cluster_s_while_a_lost_one_is_not_restored() {
+    let scene =
+        Scene::new("own-1").with("live-1", "pay", 10..=500, None).with("own-1", "table1", 600..=990, None);
+    scene.assert_refuses("--suffix=", &["--from live has", "--from own (this one) has"]);
+    assert_eq!(scene.restore(""), "pay of live-1 at 500, not table1");
 }
 
 #[test]
