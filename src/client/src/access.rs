@@ -9,7 +9,7 @@ use super::{Client, Error, Method};
 pub use watertable_wire::rpc::wire::v1::{
     AccessKey, AuditEvent, CreateAccessKeyRequest as NewAccessKey,
     CreateAccessKeyResponse as AccessKeySecret, CreateInvitationResponse as Invitation,
-    update_access_key_request::Change as AccessKeyChange,
+    RestoreAccessKeysResponse as RestoredAccessKeys, update_access_key_request::Change as AccessKeyChange,
 };
 
 fn millis(duration: Duration) -> u64 {
@@ -46,6 +46,13 @@ impl Client {
     pub async fn delete_access_key(&self, key: &str) -> Result<(), Error> {
         let request = v1::DeleteAccessKeyRequest { access_key_id: key.to_owned() };
         self.call(Method::DELETE_ACCESS_KEY, Target::Any, &request).await
+    }
+
+    /// Adds the access keys that another cluster in the archive had last. `from`: its id, or one of its folders. If this cluster
+    /// had no key, all further calls must be signed.
+    pub async fn restore_access_keys(&self, from: &str) -> Result<RestoredAccessKeys, Error> {
+        let request = v1::RestoreAccessKeysRequest { from: from.to_owned() };
+        self.call(Method::RESTORE_ACCESS_KEYS, Target::Any, &request).await
     }
 
     /// Makes a token with which nodes may join. Errors: `Invalid` if it would be valid for more than 7 days.

@@ -69,6 +69,8 @@ methods! {
     ROTATE_ACCESS_KEY = "AccessKeys/RotateAccessKey", Write;
     /// Deletes an access key.
     DELETE_ACCESS_KEY = "AccessKeys/DeleteAccessKey", Write;
+    /// Adds the access keys of another cluster in the archive.
+    RESTORE_ACCESS_KEYS = "AccessKeys/RestoreAccessKeys", Write;
     /// Creates a table.
     CREATE_TABLE = "Tables/CreateTable", Write;
     /// Describes a table.
@@ -197,6 +199,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 71, "one for each rpc of proto/watertable/v1 that the client calls");
+        assert_eq!(Method::ALL.len(), 72, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -138,7 +138,7 @@ impl Curator {
         let begin = async |target_table_name| {
             let backup_arn = backup.arn.clone();
             self.client
-                .restore_backup(&BackupRestore { backup_arn, target_table_name, with_settings: false })
+                .restore_backup(&BackupRestore { backup_arn, target_table_name, ..Default::default() })
                 .await
         };
         if let Some(result) = self.restored(begin).await {
@@ -160,7 +160,7 @@ impl Curator {
                 target_table_name,
                 time_ms: Some(time_ms),
                 window_id: Some(window_id),
-                with_settings: false,
+                ..Default::default()
             };
             self.client.restore_moment(&restore).await
         };

@@ -59,7 +59,7 @@ impl Restorer {
     pub(super) async fn backup(&self, arn: &str, (table, requested): (usize, Micros), is_deleted: bool) {
         let begin = async |target_table_name| {
             let restore =
-                BackupRestore { backup_arn: arn.to_owned(), target_table_name, with_settings: false };
+                BackupRestore { backup_arn: arn.to_owned(), target_table_name, ..Default::default() };
             self.client.restore_backup(&restore).await
         };
         if let Some((target, restored)) = self.restore(table, begin).await {

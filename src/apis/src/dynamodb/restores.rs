@@ -80,7 +80,9 @@ pub(super) async fn to_point_in_time(caller: &Guarded, mut request: RestoreTable
 
 async fn restore(caller: &Guarded, source: RestoreSource, mut request: RestoreTable) -> Response {
     refuse("VectorIndexes", is_given(&request.vector_indexes))?;
-    let mut planned = restores::plan(caller, source, &given(request.target.take()).0.0, false).await?;
+    let mut planned =
+        restores::plan(caller, source, &given(request.target.take()).0.0, restores::Extras::default())
+            .await?;
     apply_overrides(request, &mut planned.restore.target.definition)?;
     let (_, job, table) = restores::start(caller, planned).await?;
     let restore = if let Task::Restore(restore) = &job.task { Some(restore) } else { None };

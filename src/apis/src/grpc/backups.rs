@@ -10,7 +10,7 @@ use watertable_engine::{
     operations::{
         backups::{self, BackupFilter, BackupView, Window},
         exports,
-        restores::{self, RestoreSource},
+        restores::{self, Extras, RestoreSource},
         sources::{self, PlannedTable, RestorePlan, SourceRequest},
         tables::parse_name,
     },
@@ -75,6 +75,7 @@ fn restore_out(caller: &Guarded, (id, job): (RecordId, Job)) -> v1::Restore {
         (Some(_), None) => v1::RestoreStatus::Completed,
         (Some(_), Some(_)) => v1::RestoreStatus::Failed,
     };
+    let service = restore.service.clone().unwrap_or_default();
     v1::Restore {
         target_table_name: restore.target.definition.name.to_string(),
         source_table_name: restore.source.to_string(),
@@ -88,6 +89,10 @@ fn restore_out(caller: &Guarded, (id, job): (RecordId, Job)) -> v1::Restore {
         items_expected: restore.items,
         waits_for: restores::waits_for(caller, id, &job),
         window_id: window_id_out(restore.cut.history),
+        with_triggers: service.with_triggers,
+        triggers: service.triggers,
+        consumers: service.consumers,
+        notes: service.notes,
     }
 }
 
@@ -147,17 +152,28 @@ async fn windows(
 }
 
 async fn plan(caller: &Guarded, request: v1::PlanRestoreRequest) -> Result<v1::RestorePlan, Error> {
-    let v1::PlanRestoreRequest { table_names: tables, time_ms, from, window_id, keeps_names } = request;
-    let request = SourceRequest { tables, time_ms, from, window: window_id_in(window_id)?, keeps_names };
-    let RestorePlan { cluster, is_own, tables, left_out, passed_over } =
-        sources::plan(caller, request).await?;
-    let planned = |PlannedTable { name, window, folder, time_ms, items, note }| v1::PlannedTable {
-        table_name: name.to_string(),
-        window_id: window_id_out(window),
-        folder,
-        time_ms,
-        items,
-        note,
+    let request = SourceRequest {
+        tables: request.table_names,
+        time_ms: request.time_ms,
+        from: request.from,
+        window: window_id_in(request.window_id)?,
+        keeps_names: request.keeps_names,
+        means_table_in_use: false,
+        prefers_successor: request.prefers_successor,
+    };
+    let mut plan = sources::plan(caller, request).await?;
+    sources::describe_service(caller, &mut plan).await;
+    let RestorePlan { cluster, is_own, tables, left_out, passed_over, without_backup, access_keys } = plan;
+    let planned = |table: PlannedTable| v1::PlannedTable {
+        table_name: table.name.to_string(),
+        window_id: window_id_out(table.window),
+        folder: table.folder,
+        time_ms: table.time_ms,
+        items: table.items,
+        note: table.note,
+        triggers: table.triggers,
+        consumers: table.consumers,
+        failure_tables: table.failure_tables.iter().map(ToString::to_string).collect(),
     };
     let unplanned =
         |(name, reason): (TableName, String)| v1::UnplannedTable { table_name: name.to_string(), reason };
@@ -167,6 +183,8 @@ async fn plan(caller: &Guarded, request: v1::PlanRestoreRequest) -> Result<v1::R
         tables: tables.into_iter().map(planned).collect(),
         left_out: left_out.into_iter().map(unplanned).collect(),
         passed_over: passed_over.into_iter().map(unplanned).collect(),
+        without_backup: without_backup.iter().map(ToString::to_string).collect(),
+        access_keys,
     })
 }
 
@@ -174,10 +192,9 @@ async fn restore(
     caller: &Guarded,
     source: RestoreSource,
     target: &str,
-    with_settings: bool,
+    extras: Extras,
 ) -> Result<v1::Restore, Error> {
-    let (id, job, _) =
-        restores::start(caller, restores::plan(caller, source, target, with_settings).await?).await?;
+    let (id, job, _) = restores::start(caller, restores::plan(caller, source, target, extras).await?).await?;
     Ok(restore_out(caller, (id, job)))
 }
 
@@ -185,13 +202,10 @@ async fn restore_backup(
     caller: &Guarded,
     request: v1::RestoreTableFromBackupRequest,
 ) -> Result<v1::Restore, Error> {
-    restore(
-        caller,
-        RestoreSource::Backup(request.backup_arn),
-        &request.target_table_name,
-        request.with_settings,
-    )
-    .await
+    let v1::RestoreTableFromBackupRequest { with_settings, with_triggers, failure_table_suffix, .. } =
+        request;
+    let extras = Extras { with_settings, with_triggers, failure_table_suffix };
+    restore(caller, RestoreSource::Backup(request.backup_arn), &request.target_table_name, extras).await
 }
 
 async fn restore_moment(
@@ -200,7 +214,10 @@ async fn restore_moment(
 ) -> Result<v1::Restore, Error> {
     let window = window_id_in(request.window_id)?;
     let source = RestoreSource::Moment { table: request.source_table_name, time_ms: request.time_ms, window };
-    restore(caller, source, &request.target_table_name, request.with_settings).await
+    let v1::RestoreTableToPointInTimeRequest { with_settings, with_triggers, failure_table_suffix, .. } =
+        request;
+    let extras = Extras { with_settings, with_triggers, failure_table_suffix };
+    restore(caller, source, &request.target_table_name, extras).await
 }
 
 async fn describe_restore(

@@ -60,6 +60,14 @@ async fn delete(
     access::delete_key(caller, &request.access_key_id).await.map(|()| v1::DeleteAccessKeyResponse {})
 }
 
+async fn restore(
+    caller: &Guarded,
+    request: v1::RestoreAccessKeysRequest,
+) -> Result<v1::RestoreAccessKeysResponse, Error> {
+    let restored = access::restore_keys(caller, &request.from).await?;
+    Ok(v1::RestoreAccessKeysResponse { access_keys: restored.keys, notes: restored.notes })
+}
+
 unary_service! {
     access_keys_server::AccessKeys:
     create_access_key(CreateAccessKeyRequest) -> CreateAccessKeyResponse = create;
@@ -67,4 +75,5 @@ unary_service! {
     rotate_access_key(RotateAccessKeyRequest) -> CreateAccessKeyResponse = rotate;
     delete_access_key(DeleteAccessKeyRequest) -> DeleteAccessKeyResponse = delete;
     update_access_key(UpdateAccessKeyRequest) -> UpdateAccessKeyResponse = update;
+    restore_access_keys(RestoreAccessKeysRequest) -> RestoreAccessKeysResponse = restore;
 }

@@ -1,11 +1,13 @@
 //! `restore`: makes new tables from a backup, or from one moment.
 
+mod service;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use watertable_client::{
     Backup, BackupRestore, Client, Code, Kind, MomentRestore, PlannedTable, RecoveryWindow, Restore,
-    RestorePlan, RestoreQuery, RestoreStatus, UnplannedTable,
+    RestorePlan, RestoreQuery, RestoreStatus, RestoredAccessKeys, UnplannedTable,
 };
 use watertable_core::{catalog::archive::cluster_of, model::TableName};
 
@@ -25,10 +27,12 @@ const LATEST: u64 = u64::MAX;
   watertable restore orders --to orders2 --time 2026-05-01T09:30:00Z
   watertable restore orders payments --suffix _old --time 2026-05-01T09:30:00Z    transactions stay whole
   watertable restore --backup before-migration --to orders2
-  watertable restore --all                    into a new cluster: all tables, with their settings
+  watertable restore --all --with-triggers --with-keys    into a new cluster: everything that the lost one had
+  watertable restore users --with-triggers    undo the deletion of a table
   watertable restore --all --dry-run          show the cluster, the tables and the point in time
 
 A restore creates a new table, and never overwrites or changes an existing one. To take a restore back, delete the new table.
+The command names everything that it does not bring back.
 The cluster continues the restore if this command is interrupted.
 If the archive has matching tables of several clusters, the command lists them and restores nothing: choose with --from.")]
 #[command(group = clap::ArgGroup::new("source").required(true))]
@@ -65,6 +69,14 @@ pub(super) struct Arguments {
     /// Also restore the stream, time to live, tags, policies and point-in-time recovery.
     #[arg(long)]
     with_settings: bool,
+    /// Also restore the settings, the triggers and consumers, and the failure tables of the triggers. The triggers are paused
+    /// until `trigger resume`. Each trigger and consumer first gets the changes that were still due for it.
+    #[arg(long, conflicts_with = "cancel")]
+    with_triggers: bool,
+    /// Also restore the access keys of the source cluster, with their secrets and policies. Existing keys stay as they are. If
+    /// this cluster had no key, all later commands need one.
+    #[arg(long, conflicts_with = "cancel")]
+    with_keys: bool,
     /// Show what would be restored, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -76,6 +88,10 @@ pub(super) struct Request {
     pub to: Option<TableName>,
     pub suffix: String,
     pub with_settings: bool,
+    pub with_triggers: bool,
+    pub with_keys: bool,
+    /// Whether a cluster that has succeeded all others is beyond doubt.
+    pub prefers_successor: bool,
 }
 
 pub(super) enum Selection {
@@ -89,6 +105,17 @@ pub(super) enum Selection {
 pub(super) struct Plan {
     pub tables: RestorePlan,
     backup_arn: Option<String>,
+    /// What is left behind, besides what each restore will name.
+    notes: Vec<String>,
+}
+
+/// What became of a plan.
+struct Outcome {
+    restores: Vec<Restore>,
+    /// The tables that an earlier run had completed.
+    earlier: BTreeSet<String>,
+    /// Absent: they were not requested.
+    keys: Option<Result<RestoredAccessKeys, String>>,
 }
 
 pub(super) fn parse_time(text: &str) -> Result<u64, String> {
@@ -103,14 +130,35 @@ pub(super) fn table_name(name: &str) -> Result<TableName, Error> {
 
 impl Request {
     fn target(&self, source: &str) -> Result<TableName, Error> {
-        self.to.clone().map_or_else(|| table_name(&format!("{source}{}", self.suffix)), Ok)
+        // A failure table that comes with a table keeps its name.
+        let is_named = match &self.selection {
+            Selection::Moment { tables, .. } => tables.iter().any(|table| table.as_str() == source),
+            Selection::Backup(_) => true,
+        };
+        self.to
+            .clone()
+            .filter(|_| is_named)
+            .map_or_else(|| table_name(&format!("{source}{}", self.suffix)), Ok)
     }
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let (output, client) = (global.output, global.client()?);
-    let Arguments { tables, backup, all, cancel, time, to, suffix, from, window, with_settings, dry_run } =
-        arguments;
+    let Arguments {
+        tables,
+        backup,
+        all,
+        cancel,
+        time,
+        to,
+        suffix,
+        from,
+        window,
+        with_settings,
+        with_triggers,
+        with_keys,
+        dry_run,
+    } = arguments;
     if let Some(table) = &cancel {
         client.cancel_restore(table).await?;
         return output.print(
@@ -121,28 +169,35 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     if tables.len() > 1 && to.is_some() {
         return Err(Error::Invalid("--to is for one table: give --suffix".to_owned()));
     }
-    let selection =
-        backup.map_or(Selection::Moment { tables, time_ms: time, from, window }, Selection::Backup);
-    let request = Request { selection, to, suffix, with_settings: with_settings || all };
+    let selection = backup
+        .map_or(Selection::Moment { tables, time_ms: time, from: from.clone(), window }, Selection::Backup);
+    let with_settings = with_settings || with_triggers || all;
+    let request =
+        Request { selection, to, suffix, with_settings, with_triggers, with_keys, prefers_successor: false };
     let plan = plan(&client, &request).await?;
     if dry_run {
         return plan.show(output, &request);
     }
     plan.announce();
     let (mut restores, earlier) = start(&client, &request, &plan).await?;
-    if let Some(table) = earlier.first().filter(|_| !all && earlier.len() == restores.len()) {
+    if let Some(table) = earlier.first().filter(|_| !all && !with_keys && earlier.len() == restores.len()) {
         return Err(Error::Negative(format!(
             "table {table} exists: it was restored earlier. Give --suffix or --to"
         )));
     }
     wait(output, &client, &mut restores, None).await?;
-    report(output, &restores, &earlier, &plan)
+    // The keys come last: once the cluster has one, it refuses the unsigned calls of this command.
+    let mut keys = None;
+    if with_keys {
+        keys = Some(service::restore_keys(&client, from.as_ref().unwrap_or(&plan.tables.cluster)).await);
+    }
+    report(output, &request, &plan, &Outcome { restores, earlier, keys })
 }
 
 /// Asks the cluster what it would restore.
 pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Error> {
     let (tables, query) = match &request.selection {
-        Selection::Backup(text) => return Ok(Plan::of_backup(backup::find(client, text).await?)),
+        Selection::Backup(text) => return Ok(Plan::of_backup(backup::find(client, text).await?, request)),
         Selection::Moment { tables, time_ms, from, window } => {
             let query = RestoreQuery {
                 table_names: tables.iter().map(ToString::to_string).collect(),
@@ -151,6 +206,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
                 window_id: window.clone(),
                 keeps_names: request.suffix.is_empty()
                     && request.to.as_ref().is_none_or(|to| tables.contains(to)),
+                prefers_successor: request.prefers_successor,
             };
             (tables, query)
         }
@@ -159,6 +215,10 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
         Err(error) if error.code() == Code::Unimplemented => plan_for_earlier_node(client, &query).await?,
         plan => plan?,
     };
+    let mut notes = service::notes_on_plan(&plan, tables.is_empty(), request.with_keys);
+    if request.with_triggers {
+        notes.extend(service::add_failure_tables(client, request, &query, &mut plan).await?);
+    }
     if tables.is_empty() {
         let unplanned = plan.left_out.iter().chain(&plan.passed_over).map(|it| &it.table_name);
         let mut named: BTreeSet<String> =
@@ -170,7 +230,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
             }
         }
     }
-    Ok(Plan { tables: plan, backup_arn: None })
+    Ok(Plan { tables: plan, backup_arn: None, notes })
 }
 
 /// A node of 0.3 makes no plan. None is needed where there is nothing to choose: for tables that have one window each, in one
@@ -205,27 +265,37 @@ async fn plan_for_earlier_node(client: &Client, query: &RestoreQuery) -> Result<
             folder,
             time_ms,
             items,
-            note: None,
+            ..PlannedTable::default()
         });
     let cluster = cluster_of(&folder).to_owned();
     Ok(RestorePlan { cluster, own, tables: planned.collect(), ..RestorePlan::default() })
 }
 
 impl Plan {
-    fn of_backup(backup: Backup) -> Self {
+    fn of_backup(backup: Backup, request: &Request) -> Self {
         let Backup { backup_arn, backup_name, table_name, created_ms: time_ms, items, folder, own, .. } =
             backup;
         let cluster = cluster_of(&folder).to_owned();
         let note = Some(format!("backup {backup_name}"));
-        let table = PlannedTable { table_name, window_id: String::new(), folder, time_ms, items, note };
+        let table = PlannedTable { table_name, folder, time_ms, items, note, ..PlannedTable::default() };
+        let mut notes = Vec::new();
+        if request.with_triggers {
+            notes.push(
+                "a backup has one table, so the failure tables of its triggers are not restored".to_owned(),
+            );
+        }
+        if !own && !request.with_keys {
+            notes.push("access keys are not restored without --with-keys".to_owned());
+        }
         Self {
             tables: RestorePlan { cluster, own, tables: vec![table], ..RestorePlan::default() },
             backup_arn: Some(backup_arn),
+            notes,
         }
     }
 
     fn lines(&self) -> Vec<String> {
-        let RestorePlan { cluster, own, tables, left_out, passed_over } = &self.tables;
+        let RestorePlan { cluster, own, tables, left_out, passed_over, .. } = &self.tables;
         let planned = tables.iter().map(|PlannedTable { table_name, time_ms, note, .. }| {
             let note = note.as_ref().map_or(String::new(), |note| format!(" ({note})"));
             let moment = match *time_ms {
@@ -256,7 +326,7 @@ impl Plan {
                 Ok(json!({
                     "tableName": request.target(&it.table_name)?.as_str(), "sourceTableName": it.table_name,
                     "backupArn": self.backup_arn, "folder": it.folder, "timeMs": (it.time_ms != LATEST).then_some(it.time_ms),
-                    "items": it.items, "note": it.note,
+                    "items": it.items, "note": it.note, "triggers": it.triggers, "consumers": it.consumers,
                 }))
             };
             let restores: Vec<Value> =
@@ -264,6 +334,19 @@ impl Plan {
             print_json(&self.to_json(restores))?;
         } else {
             self.lines().iter().try_for_each(|line| print_line(line))?;
+            let fate = if request.with_triggers {
+                "would be restored"
+            } else {
+                "would not be restored without --with-triggers"
+            };
+            for table in &self.tables.tables {
+                let triggers = table.triggers.iter().map(|name| format!("trigger {name}"));
+                let consumers = table.consumers.iter().map(|name| format!("consumer {name}"));
+                for reader in triggers.chain(consumers) {
+                    print_line(&format!("  {reader} of table {} {fate}", table.table_name))?;
+                }
+            }
+            print_notes(&self.notes)?;
         }
         fail_if_any(self.faults())
     }
@@ -279,8 +362,11 @@ impl Plan {
     fn to_json(&self, restores: Vec<Value>) -> Value {
         let names =
             |tables: &[UnplannedTable]| tables.iter().map(|it| it.table_name.clone()).collect::<Vec<_>>();
-        let RestorePlan { cluster, left_out, passed_over, .. } = &self.tables;
-        json!({ "cluster": cluster, "restores": restores, "leftOut": names(left_out), "passedOver": names(passed_over) })
+        let RestorePlan { cluster, left_out, passed_over, without_backup, .. } = &self.tables;
+        json!({
+            "cluster": cluster, "restores": restores, "leftOut": names(left_out), "passedOver": names(passed_over),
+            "withoutBackup": without_backup, "notes": self.notes,
+        })
     }
 }
 
@@ -295,13 +381,20 @@ pub(super) async fn start(
     request: &Request,
     plan: &Plan,
 ) -> Result<(Vec<Restore>, BTreeSet<String>), Error> {
-    let with_settings = request.with_settings;
+    let Request { with_settings, with_triggers, .. } = *request;
+    let failure_table_suffix = || if with_triggers { request.suffix.clone() } else { String::new() };
     let (mut restores, mut due) = (Vec::new(), Vec::new());
     for PlannedTable { table_name: source, window_id, time_ms, .. } in &plan.tables.tables {
         let target = request.target(source)?;
         let target_table_name = target.to_string();
         if let Some(backup_arn) = plan.backup_arn.clone() {
-            let restore = BackupRestore { backup_arn, target_table_name, with_settings };
+            let restore = BackupRestore {
+                backup_arn,
+                target_table_name,
+                with_settings,
+                with_triggers,
+                failure_table_suffix: failure_table_suffix(),
+            };
             return Ok((vec![client.restore_backup(&restore).await?], BTreeSet::new()));
         }
         let restore = MomentRestore {
@@ -310,6 +403,8 @@ pub(super) async fn start(
             time_ms: Some(*time_ms).filter(|ms| *ms != LATEST),
             window_id: Some(window_id.clone()),
             with_settings,
+            with_triggers,
+            failure_table_suffix: failure_table_suffix(),
         };
         match client.describe_table(&target).await {
             Ok(table) => match client.describe_restore(&target).await {
@@ -324,7 +419,7 @@ pub(super) async fn start(
                 _ if plan.tables.tables.len() == 1 => due.push(restore), // the cluster says what is wrong
                 _ => {
                     return Err(Error::Negative(format!(
-                        "table {target} exists, so nothing was restored: give --suffix"
+                        "table {target} exists, so nothing was restored: give --suffix, or delete the table if it is only a placeholder"
                     )));
                 }
             },
@@ -378,41 +473,76 @@ pub(super) async fn wait(
     }
 }
 
-/// `earlier`: the tables that an earlier run had completed.
-fn report(
-    output: Output,
-    restores: &[Restore],
-    earlier: &BTreeSet<String>,
-    plan: &Plan,
-) -> Result<(), Error> {
+fn report(output: Output, request: &Request, plan: &Plan, outcome: &Outcome) -> Result<(), Error> {
+    let Outcome { restores, earlier, keys } = outcome;
+    let is_earlier = |restore: &Restore| earlier.contains(&restore.target_table_name);
     let mut faults = plan.faults();
     for restore in restores {
-        let Restore { target_table_name: target, source_table_name: source, items, .. } = restore;
-        match &restore.failure {
-            Some(why) => faults.push(format!("table {target} was not restored: {why}")),
-            None if output == Output::Json => {}
-            None if earlier.contains(target) => {
-                print_line(&format!("table {target} was restored earlier, and is left as it is"))?;
-            }
-            None => print_line(&format!(
-                "table {target} has the {} of {source} at {}",
-                counted(*items, "item"),
-                format_rfc3339(restore.time_ms)
-            ))?,
+        if let Some(why) = &restore.failure {
+            faults.push(format!("table {} was not restored: {why}", restore.target_table_name));
+        } else if output != Output::Json {
+            print_restore(restore, is_earlier(restore))?;
+        }
+        if request.with_triggers {
+            faults.extend(service::ignored_triggers(restore, is_earlier(restore)));
         }
     }
+    let mut notes = plan.notes.clone();
+    let mut key_names: &[String] = &[];
+    match keys {
+        Some(Ok(keys)) => {
+            key_names = &keys.access_keys;
+            notes.extend(keys.notes.iter().cloned());
+        }
+        Some(Err(fault)) => faults.push(fault.clone()),
+        None => {}
+    }
     if output == Output::Json {
-        print_json(&plan.to_json(
-            restores.iter().map(|it| to_json(it, earlier.contains(&it.target_table_name))).collect(),
-        ))?;
+        let mut json =
+            plan.to_json(restores.iter().map(|restore| to_json(restore, is_earlier(restore))).collect());
+        json["accessKeys"] = json!(key_names);
+        json["notes"] = json!(notes);
+        print_json(&json)?;
+    } else {
+        for name in key_names {
+            print_line(&format!("access key {name} is restored"))?;
+        }
+        print_notes(&notes)?;
     }
     fail_if_any(faults)
+}
+
+/// Prints what a restore that has succeeded has brought, and what it has not.
+fn print_restore(restore: &Restore, is_earlier: bool) -> Result<(), Error> {
+    let Restore { target_table_name: target, source_table_name: source, items, time_ms, .. } = restore;
+    if is_earlier {
+        print_line(&format!("table {target} was restored earlier, and is left as it is"))?;
+    } else {
+        let items = counted(*items, "item");
+        print_line(&format!("table {target} has the {items} of {source} at {}", format_rfc3339(*time_ms)))?;
+    }
+    for name in &restore.triggers {
+        print_line(&format!(
+            "  trigger {name} is restored, and paused until `watertable trigger resume {name}`"
+        ))?;
+    }
+    for name in &restore.consumers {
+        print_line(&format!("  consumer {name} is restored"))?;
+    }
+    for note in &restore.notes {
+        print_line(&format!("  {note}"))?;
+    }
+    Ok(())
+}
+
+fn print_notes(notes: &[String]) -> Result<(), Error> {
+    Ok(notes.iter().try_for_each(|note| print_line(note))?)
 }
 
 fn to_json(it: &Restore, is_earlier: bool) -> Value {
     json!({
         "tableName": it.target_table_name, "sourceTableName": it.source_table_name, "backupArn": it.backup_arn,
         "timeMs": it.time_ms, "status": short_name("RESTORE_STATUS_", it.status().as_str_name()), "failure": it.failure,
-        "items": it.items, "earlier": is_earlier,
+        "items": it.items, "earlier": is_earlier, "triggers": it.triggers, "consumers": it.consumers, "notes": it.notes,
     })
 }

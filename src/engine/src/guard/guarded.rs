@@ -205,6 +205,11 @@ impl Guarded {
         self.check(&self.node().catalog(), rule("ListBackups").action, None, &|| "*".to_owned())
     }
 
+    /// Authorizes creating triggers, whatever the operation.
+    pub(crate) fn authorize_creating_triggers(&self) -> Result<(), Error> {
+        self.check(&self.node().catalog(), rule("CreateTrigger").action, None, &|| "*".to_owned())
+    }
+
     /// The caller as a job remembers it; `None`: it may do everything.
     pub(crate) fn importer(&self) -> Option<Importer> {
         let Admission { principal: Principal::Key(id, _), remote, .. } = &*self.0 else { return None };

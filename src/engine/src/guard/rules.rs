@@ -86,7 +86,7 @@ rules! {
     "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition, ResetArchive;
     "watertable", Access, audited: false => ListAccessKeys, ListAuditEvents;
     "watertable", Access, audited: true =>
-        CreateAccessKey, UpdateAccessKey, RotateAccessKey, DeleteAccessKey, CreateInvitation, RotateSecret;
+        CreateAccessKey, UpdateAccessKey, RotateAccessKey, DeleteAccessKey, RestoreAccessKeys, CreateInvitation, RotateSecret;
 }
 
 /// What is done with items.

@@ -2,14 +2,17 @@
 
 use watertable_core::{
     access::{Policy, PolicyKind},
-    catalog::{AccessCommand, AccessKey, AuditEvent, Command, KeyChange, Refusal, SecretText},
+    catalog::{
+        AccessCommand, AccessKey, AuditEvent, Command, KeyChange, Refusal, SecretText,
+        archive::{Service, cluster_of, newest_folder},
+    },
     model::format,
 };
 use watertable_net::tls::Invitation;
 use watertable_wire::rpc::Secret;
 
-use super::invalid;
-use crate::{guard::Guarded, node::Error};
+use super::{invalid, restores::archive_error};
+use crate::{backups::service_in, guard::Guarded, node::Error};
 
 /// Marks an id as one of ours.
 const ID_PREFIX: &str = "WT";
@@ -117,6 +120,61 @@ pub async fn rotate_key(caller: &Guarded, key: &str, overlap_ms: u64) -> Result<
 /// Deletes the access key with this id or name.
 pub async fn delete_key(caller: &Guarded, key: &str) -> Result<(), Error> {
     caller.node().command(Command::DeleteAccessKey { id: find(caller, key).await? }).await.map(drop)
+}
+
+/// What a restore of access keys has done.
+#[derive(Default)]
+pub struct RestoredKeys {
+    /// The names of the keys that were added; the id of one that has none.
+    pub keys: Vec<String>,
+    /// What was not restored, or not as it was.
+    pub notes: Vec<String>,
+}
+
+/// Adds the access keys that another cluster had last, unless they exist here. `from`: its id, or one of its folders.
+pub async fn restore_keys(caller: &Guarded, from: &str) -> Result<RestoredKeys, Error> {
+    let node = caller.node();
+    node.require_format(format::SERVICE, "restores of access keys")?;
+    node.catch_up().await?;
+    let before = node.catalog();
+    let only_note = |note: &str| RestoredKeys { keys: Vec::new(), notes: vec![note.to_owned()] };
+    let store = node
+        .archive_store()
+        .map_err(|why| invalid(format!("node {} cannot use the archive: {why}", node.id())))?;
+    let folders = store.folders().await.map_err(archive_error)?;
+    let Some(folder) = newest_folder(&before.archive, &folders, from) else {
+        return Err(Error::NotFound(
+            "the archive has no such cluster or folder: see `watertable backup list`".to_owned(),
+        ));
+    };
+    caller.set_audit_resource(format!("archive/{folder}"));
+    // An earlier folder of this cluster would bring back keys that were deleted on purpose.
+    if before.cluster_id.split('.').next() == Some(cluster_of(folder)) {
+        return Ok(only_note("the source is this cluster, so its access keys stay as they are"));
+    }
+    let Some(Service { mut keys, .. }) = service_in(node, folder).await.map_err(archive_error)? else {
+        return Ok(only_note(
+            "access keys are not restored: the archive was written by a version before 0.5, which did not keep them",
+        ));
+    };
+    keys.retain(|id, _| !before.access_keys.contains_key(id));
+    if !keys.is_empty() {
+        node.command(Command::Access(AccessCommand::RestoreKeys(keys.clone()))).await?;
+    }
+    let after = node.catalog();
+    let mut restored = RestoredKeys::default();
+    for (id, former) in keys {
+        let name = after.access_keys.get(&id).and_then(|key| key.name.clone());
+        if let Some((former, name)) =
+            former.name.as_ref().zip(name.as_ref()).filter(|(former, name)| former != name)
+        {
+            restored
+                .notes
+                .push(format!("access key {former} is restored as {name}, because its name is taken"));
+        }
+        restored.keys.push(name.unwrap_or(id));
+    }
+    Ok(restored)
 }
 
 /// Makes an invitation; returns it and when it expires, ms since 1970.

@@ -6,19 +6,22 @@ use watertable_core::{
     catalog::{
         Billing, FOLLOWER_TAG, Options, Table,
         archive::{
-            ArchiveCommand, ArchiveFault, Cut, Definition, Failure, Job, RecordId, Restore, Target, Task,
+            ArchiveCommand, ArchiveFault, Cut, Definition, Failure, Job, RecordId, Restore, ServiceRestore,
+            Target, Task,
         },
     },
-    model::{TableName, id::HistoryId, limits::RETENTION_MS},
+    model::{TableName, format, id::HistoryId, limits::RETENTION_MS},
 };
+use watertable_objects as objects;
 
 use super::{
     backups::{self, new_id, open_archive},
     invalid,
     sources::{self, SourceRequest},
-    tables,
+    tables, triggers,
 };
 use crate::{
+    backups::readers_in,
     guard::Guarded,
     node::{Error, Node},
 };
@@ -38,33 +41,61 @@ pub enum RestoreSource {
     Moment { table: String, time_ms: Option<u64>, window: Option<HistoryId> },
 }
 
+/// What a restore brings besides the items and the indexes.
+#[derive(Default)]
+pub struct Extras {
+    /// The stream, time to live, tags, policies and the other settings that DynamoDB leaves behind.
+    pub with_settings: bool,
+    /// The triggers and consumers, and with them the settings.
+    pub with_triggers: bool,
+    /// See [`ServiceRestore::failure_table_suffix`].
+    pub failure_table_suffix: String,
+}
+
 /// A restore that is checked, and has not begun. A protocol may change the definition of its target.
 pub struct PlannedRestore {
     pub restore: Restore,
     partitions: usize,
 }
 
-/// Finds what is to be restored. `with_settings`: the new table also gets the stream, time to live, tags, policies and the
-/// other settings that DynamoDB leaves behind.
+/// Finds what is to be restored.
 pub async fn plan(
     caller: &Guarded,
     source: RestoreSource,
     target: &str,
-    with_settings: bool,
+    extras: Extras,
 ) -> Result<PlannedRestore, Error> {
+    let Extras { with_settings, with_triggers, failure_table_suffix } = extras;
+    if with_triggers {
+        caller.node().require_format(format::SERVICE, "restores with triggers")?;
+    }
     let target = TableName::parse(target)?;
     let mut requested_ms = None;
-    let (mut definition, backup, cut, partitions, items) = match source {
+    let (mut definition, folder, backup, cut, partitions, items) = match source {
         RestoreSource::Backup(arn) => {
             let found = backups::find(caller, &arn).await?;
             let pieces = found.backup.cut.recipe.iter().flat_map(|recipe| &recipe.pieces);
             let partitions = pieces.map(|piece| piece.ranges.len()).sum();
-            (found.backup.definition, Some(found.id), found.backup.cut, partitions, found.size.items)
+            (
+                found.backup.definition,
+                found.backup.folder,
+                Some(found.id),
+                found.backup.cut,
+                partitions,
+                found.size.items,
+            )
         }
         RestoreSource::Moment { table, time_ms, window } => {
             let keeps_names = tables::parse_name(&table)? == target;
-            let request =
-                SourceRequest { tables: vec![table.clone()], time_ms, from: None, window, keeps_names };
+            let request = SourceRequest {
+                tables: vec![table.clone()],
+                time_ms,
+                from: None,
+                window,
+                keeps_names,
+                means_table_in_use: true,
+                prefers_successor: false,
+            };
             let chosen = sources::plan(caller, request)
                 .await?
                 .tables
@@ -80,11 +111,25 @@ pub async fn plan(
             requested_ms = stamp_ms.map(|_| chosen.time_ms);
             let time_ms = Some(stamp_ms.unwrap_or(chosen.time_ms));
             let cut = Cut { history: chosen.window, time_ms, since_ms: None, recipe: None };
-            (history.definition_at(chosen.time_ms), None, cut, history.leaves().count(), chosen.items)
+            (
+                history.definition_at(chosen.time_ms),
+                chosen.folder,
+                None,
+                cut,
+                history.leaves().count(),
+                chosen.items,
+            )
         }
     };
     let source = std::mem::replace(&mut definition.name, target);
-    if !with_settings {
+    let mut service = ServiceRestore {
+        source: definition.table,
+        with_triggers,
+        failure_table_suffix,
+        ..ServiceRestore::default()
+    };
+    if !with_settings && !with_triggers {
+        service.notes.extend(definition.note_on_settings());
         let Options { billing, on_demand_throughput, encryption, .. } = definition.options;
         definition.options = Options { billing, on_demand_throughput, encryption, ..Options::default() };
         definition.retention_ms = definition.retention_ms.min(RETENTION_MS);
@@ -98,9 +143,44 @@ pub async fn plan(
     actions
         .iter()
         .try_for_each(|action| caller.authorize_action(&format!("dynamodb:{action}"), &definition.name))?;
-    let restore =
-        Restore { source, backup, cut, target: Target { definition, is_filled: false }, items, requested_ms, service: None };
+    if with_triggers {
+        authorize_readers(caller, &folder, &service, [&source, &definition.name]).await?;
+    }
+    let service = (caller.node().catalog().format >= format::SERVICE).then_some(service);
+    let target = Target { definition, is_filled: false };
+    let restore = Restore { source, backup, cut, target, items, requested_ms, service };
     Ok(PlannedRestore { restore, partitions: partitions.max(1) })
+}
+
+/// Whoever restores triggers must be allowed to create them, and to read the records that they are still to get.
+async fn authorize_readers(
+    caller: &Guarded,
+    folder: &str,
+    service: &ServiceRestore,
+    tables: [&TableName; 2],
+) -> Result<(), Error> {
+    caller.authorize_creating_triggers()?;
+    let readers = readers_in(caller.node(), folder, service.source).await.map_err(archive_error)?;
+    let mut readers = readers.unwrap_or_default();
+    readers.rename_failure_tables(|table| {
+        TableName::parse(&format!("{table}{}", service.failure_table_suffix))
+    })?;
+    for trigger in &readers.triggers {
+        triggers::authorize_destination(caller, &trigger.settings)?;
+    }
+    tables.into_iter().try_for_each(|table| caller.authorize_records(table))
+}
+
+/// The error of a request that could not read the archive.
+pub(super) fn archive_error(error: objects::Error) -> Error {
+    let message = format!("the archive cannot be read: {error}");
+    // A manifest is missing if its cluster has just written newer ones.
+    let may_pass = matches!(error, objects::Error::Unavailable(_) | objects::Error::Missing(_));
+    if may_pass {
+        Error::unavailable(message)
+    } else {
+        ArchiveFault::RecoveryUnavailable.with(message).into()
+    }
 }
 
 /// Begins a restore. Returns it and its table as they were at the beginning.

@@ -8,9 +8,12 @@ use tokio::time::{sleep, timeout};
 use watertable_core::{
     catalog::{
         Catalog,
-        archive::{End, ManifestKind, NoSource, Source, SourceQuery, Sources},
+        archive::{End, ManifestKind, NoSource, Service, Source, SourceQuery, Sources},
     },
-    model::{TableName, id::HistoryId},
+    model::{
+        TableName,
+        id::{HistoryId, TableId},
+    },
     stream::{CLOCK_OFFSET_MS_MAX, label_of},
     tree::CollectTree,
 };
@@ -21,7 +24,7 @@ use super::{
     tables::{self, CHANGE_TIMEOUT},
 };
 use crate::{
-    backups::discover,
+    backups::{discover, service_in},
     guard::Guarded,
     node::{Error, Node},
 };
@@ -30,6 +33,8 @@ use crate::{
 const MARKS_MAX: usize = 64;
 /// The earliest time that DynamoDB's protocol reports is a whole second, which may be still to come.
 const WAIT_MS_MAX: u64 = 1000;
+/// How long a plan waits for a part of the archive that it can do without.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is to be restored; see [`SourceQuery`].
 pub struct SourceRequest {
@@ -38,6 +43,8 @@ pub struct SourceRequest {
     pub from: Option<String>,
     pub window: Option<HistoryId>,
     pub keeps_names: bool,
+    pub means_table_in_use: bool,
+    pub prefers_successor: bool,
 }
 
 /// What a restore would bring back; see [`Sources`].
@@ -47,6 +54,10 @@ pub struct RestorePlan {
     pub tables: Vec<PlannedTable>,
     pub left_out: Vec<(TableName, String)>,
     pub passed_over: Vec<(TableName, String)>,
+    /// The tables of that cluster that its archive does not have.
+    pub without_backup: Vec<TableName>,
+    /// How many access keys of that cluster do not exist here.
+    pub access_keys: u64,
 }
 
 pub struct PlannedTable {
@@ -58,11 +69,18 @@ pub struct PlannedTable {
     pub items: u64,
     /// What a person should know of its moment.
     pub note: Option<String>,
+    /// The id that it has or had in its cluster.
+    source: TableId,
+    /// The names of its triggers and consumers, and the failure tables of the triggers.
+    pub triggers: Vec<String>,
+    pub consumers: Vec<String>,
+    pub failure_tables: Vec<TableName>,
 }
 
 /// Plans a restore. Changes no table.
 pub async fn plan(caller: &Guarded, request: SourceRequest) -> Result<RestorePlan, Error> {
-    let SourceRequest { tables, time_ms, from, window, keeps_names } = request;
+    let SourceRequest { tables, time_ms, from, window, keeps_names, means_table_in_use, prefers_successor } =
+        request;
     let node = caller.node();
     if tables.is_empty() {
         caller.authorize_listing_backups()?;
@@ -77,12 +95,60 @@ pub async fn plan(caller: &Guarded, request: SourceRequest) -> Result<RestorePla
         sleep(Duration::from_millis(early_ms + 1)).await;
     }
     node.catch_up().await?;
-    let query = SourceQuery { tables, time_ms, from, window, keeps_names, ..SourceQuery::default() };
+    let query = SourceQuery {
+        tables,
+        time_ms,
+        from,
+        window,
+        keeps_names,
+        means_table_in_use,
+        prefers_successor,
+        ..SourceQuery::default()
+    };
     if time_ms.is_none() {
         wait_for_deletions(node, &query).await?;
     }
     let Sources { cluster, is_own, tables, left_out, passed_over } = choose(node, query).await?;
-    Ok(RestorePlan { cluster, is_own, tables: with_moments(node, tables).await?, left_out, passed_over })
+    let tables = with_moments(node, tables).await?;
+    Ok(RestorePlan {
+        cluster,
+        is_own,
+        tables,
+        left_out,
+        passed_over,
+        without_backup: Vec::new(),
+        access_keys: 0,
+    })
+}
+
+/// Adds to a plan what the archive has besides the tables. If that cannot be read, the restore will say so.
+pub async fn describe_service(caller: &Guarded, plan: &mut RestorePlan) {
+    let node = caller.node();
+    let mut by_age: Vec<&mut PlannedTable> = plan.tables.iter_mut().collect();
+    by_age.sort_by_key(|table| table.time_ms);
+    let mut services: BTreeMap<String, Option<Service>> = BTreeMap::new();
+    for table in by_age {
+        if !services.contains_key(&table.folder) {
+            let read = timeout(LOOKUP_TIMEOUT, service_in(node, &table.folder)).await;
+            services.insert(table.folder.clone(), read.ok().and_then(Result::ok).flatten());
+        }
+        let Some(service) = &services[&table.folder] else { continue };
+        if let Some(readers) = service.readers.get(&table.source) {
+            table.triggers = readers.trigger_names();
+            table.consumers = readers.consumers.keys().cloned().collect();
+            table.failure_tables = readers.failure_tables().into_iter().collect();
+        }
+        // The folder of the newest table counts. Only a caller who may list all backups learns of other tables.
+        if caller.authorize_listing_backups().is_ok() {
+            let catalog = node.catalog();
+            plan.without_backup = service.without_backup.iter().cloned().collect();
+            plan.access_keys = service
+                .keys
+                .keys()
+                .filter(|id| !plan.is_own && !catalog.access_keys.contains_key(*id))
+                .count() as u64;
+        }
+    }
 }
 
 /// The last moment of a deleted table is known once the archive has all its changes.
@@ -103,6 +169,10 @@ async fn choose(node: &Node, query: SourceQuery) -> Result<Sources, Error> {
     let choose = |unreadable| {
         node.catalog().choose_sources(&SourceQuery { unreadable, now_ms: node.now_ms(), ..query.clone() })
     };
+    if !query.means_table_in_use && query.window.is_none() {
+        // A lost cluster may have the tables that are meant. If the store is down, the records that are known must do.
+        drop(timeout(LOOKUP_TIMEOUT, discover(node, false)).await);
+    }
     let chosen = match choose([(String::new(), NOT_READ.to_owned())].into_iter().collect_tree()) {
         Err(NoSource::Unreadable(_)) => None,
         Err(_) if query.window.is_some() => None,
@@ -159,7 +229,18 @@ async fn with_moments(node: &Node, sources: Vec<Source>) -> Result<Vec<PlannedTa
             _ => matches!(history.end, Some(End::Deleted)).then(|| "it was deleted".to_owned()),
         };
         let items = catalog.archive.size(window).0.items;
-        Some(PlannedTable { name: table, window, folder: history.folder.clone(), time_ms, items, note })
+        Some(PlannedTable {
+            name: table,
+            window,
+            folder: history.folder.clone(),
+            time_ms,
+            items,
+            note,
+            source: history.definition.table,
+            triggers: Vec::new(),
+            consumers: Vec::new(),
+            failure_tables: Vec::new(),
+        })
     };
     sources
         .into_iter()

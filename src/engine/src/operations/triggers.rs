@@ -55,7 +55,7 @@ fn authorize_items(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
 }
 
 /// Authorizes writing to the table that keeps what a trigger gives up. Its partition key is the trigger's id.
-fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Error> {
+pub(super) fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Error> {
     let Some(Destination::Table(table)) = &settings.on_failure else { return Ok(()) };
     let put = || Some(ItemAccess { leading_keys: vec![String::new()], ..ItemAccess::default() });
     caller.authorize_items(Verb::Put, table, None, &put)

@@ -29,7 +29,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(120);
   watertable backup drill orders --archive s3://backups/watertable --time 2026-05-01T09:30:00Z
 
 It needs no cluster, writes nothing to the archive, and deletes what it has restored. It exits with 1 if a table cannot be
-restored, or is too old.")]
+restored, or is too old. It names the tables that have no backup. After a lost cluster was replaced, it tests the new one.")]
 pub(in crate::cli) struct Arguments {
     /// The tables [default: all that have point-in-time recovery].
     tables: Vec<TableName>,
@@ -87,7 +87,15 @@ pub(super) async fn run(output: Output, arguments: Arguments) -> Result<(), Erro
     let node = serve::start_temporary(&scratch.0, store, keys).await?;
     let selection =
         backup.map_or(Selection::Moment { tables, time_ms: time, from, window: None }, Selection::Backup);
-    let request = Request { selection, to: None, suffix: String::new(), with_settings: false };
+    let request = Request {
+        selection,
+        to: None,
+        suffix: String::new(),
+        with_settings: false,
+        with_triggers: false,
+        with_keys: false,
+        prefers_successor: true,
+    };
     let outcomes = tokio::select! {
         outcomes = restore_and_count(output, &node, &request) => outcomes,
         () = stop => Err(Error::Negative("interrupted".to_owned())),
@@ -171,6 +179,7 @@ fn report(
         let passed_over: Vec<&String> = plan.passed_over.iter().map(|it| &it.table_name).collect();
         print_json(&json!({
             "ok": failed == 0, "cluster": plan.cluster, "tookMs": took_ms, "tables": tables, "passedOver": passed_over,
+            "withoutBackup": plan.without_backup,
         }))?;
     } else {
         let row = |it: &Outcome| {
@@ -183,6 +192,9 @@ fn report(
             ]
         };
         print_table(["table", "items", "moment", "took", "result"], outcomes.iter().map(row))?;
+        for table in &plan.without_backup {
+            print_line(&format!("Table {table} has no backup."))?;
+        }
     }
     match failed {
         0 if output == Output::Json => Ok(()),

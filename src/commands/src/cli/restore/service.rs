@@ -1,0 +1,101 @@
+//! What a restore brings besides the tables that were asked for: failure tables and access keys. Also names what it leaves
+//! behind.
+
+use std::collections::BTreeSet;
+
+use watertable_client::{Client, Code, Restore, RestorePlan, RestoreQuery, RestoredAccessKeys};
+use watertable_core::model::TableName;
+
+use super::{Error, Request, table_name};
+
+const OLD_NODE: &str = "this node runs a version before 0.5";
+
+/// The failure tables of the planned triggers that are not planned themselves.
+fn unplanned_failure_tables(plan: &RestorePlan) -> BTreeSet<String> {
+    let is_planned = |name: &String| plan.tables.iter().any(|table| table.table_name == *name);
+    let names = plan.tables.iter().flat_map(|table| &table.failure_tables);
+    names.filter(|name| !is_planned(name)).cloned().collect()
+}
+
+async fn exists(client: &Client, table: &TableName) -> Result<bool, Error> {
+    match client.describe_table(table).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Adds the failure tables of the planned triggers to a plan. Returns a note for each that cannot be restored.
+pub(super) async fn add_failure_tables(
+    client: &Client,
+    request: &Request,
+    query: &RestoreQuery,
+    plan: &mut RestorePlan,
+) -> Result<Vec<String>, Error> {
+    let mut notes = Vec::new();
+    for name in unplanned_failure_tables(plan) {
+        let target = table_name(&format!("{name}{}", request.suffix))?;
+        if exists(client, &target).await? {
+            // An undeleted trigger goes on with the table that has its records.
+            let is_same_table = plan.own && request.suffix.is_empty() && request.to.is_none();
+            let was_restored =
+                client.describe_restore(&target).await.is_ok_and(|restore| restore.failure.is_none());
+            if !is_same_table && !was_restored {
+                notes.push(format!(
+                    "the failure table {name} is not restored, because a table {target} exists. The restored triggers write to that table"
+                ));
+            }
+            continue;
+        }
+        if query.window_id.is_some() {
+            notes
+                .push(format!("the failure table {name} is not restored, because --window is for one table"));
+            continue;
+        }
+        // All tables need one moment. In an earlier state of the failure table, a record may be neither failed nor due.
+        let table_names =
+            plan.tables.iter().map(|table| table.table_name.clone()).chain([name.clone()]).collect();
+        let from = query.from.clone().or_else(|| Some(plan.cluster.clone()));
+        match client.plan_restore(&RestoreQuery { table_names, from, ..query.clone() }).await {
+            Ok(wider) => plan.tables = wider.tables,
+            Err(error) if matches!(error.code(), Code::FailedPrecondition | Code::NotFound) => notes.push(format!(
+                "the failure table {name} is not restored: {error}. Create {target} before you resume its trigger"
+            )),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(notes)
+}
+
+/// Names the tables and the access keys that a restore of this plan leaves behind.
+pub(super) fn notes_on_plan(plan: &RestorePlan, is_of_all: bool, with_keys: bool) -> Vec<String> {
+    let without_backup = plan.without_backup.iter().filter(|_| is_of_all);
+    let mut notes: Vec<String> =
+        without_backup.map(|name| format!("table {name} has no backup, so it is not restored")).collect();
+    if plan.access_keys > 0 && !with_keys {
+        notes.push(format!(
+            "access keys are not restored without --with-keys: that cluster has {} more",
+            plan.access_keys
+        ));
+    }
+    notes
+}
+
+/// The fault of a restore whose node did not know that triggers can be restored.
+pub(super) fn ignored_triggers(restore: &Restore, is_earlier: bool) -> Option<String> {
+    let why = if is_earlier {
+        "it was restored earlier, without --with-triggers"
+    } else {
+        "its restore was begun without --with-triggers, or by a version before 0.5"
+    };
+    let is_ignored = restore.failure.is_none() && !restore.with_triggers;
+    is_ignored.then(|| format!("table {} lacks its triggers and consumers: {why}", restore.target_table_name))
+}
+
+/// Restores the access keys of a cluster or a folder.
+pub(super) async fn restore_keys(client: &Client, from: &str) -> Result<RestoredAccessKeys, String> {
+    client.restore_access_keys(from).await.map_err(|error| match error.code() {
+        Code::Unimplemented => format!("the access keys were not restored: {OLD_NODE}"),
+        _ => format!("the restore of the access keys has not succeeded: {error}"),
+    })
+}
