@@ -143,6 +143,7 @@ test("a trigger is made, fails, is seen to fail, and what it gave up is delivere
     await page.getByLabel("Begin with").selectOption("TRIM_HORIZON");
     await page.getByText("More settings").click();
     await page.getByLabel("Retries").fill("0");
+    await page.getByLabel("Outage, ms").fill("0");
     await page.getByLabel("Records that are given up").selectOption("table");
     assert.equal(await page.getByLabel("Table of failures").inputValue(), "failures"); // which is made
     await stage.browser.picture(page, "create-trigger");

@@ -47,14 +47,14 @@ export async function until(what, look) {
 }
 
 /** Calls an operation, as any client would. */
-export async function call(origin, operation, input) {
+export async function call(origin, operation, input, moreHeaders = {}) {
     const target = operation.includes(".") ? `watertable.v1.${operation}` : `DynamoDB_20120810.${operation}`;
     const body = JSON.stringify(input);
     const headers = signedHeaders({
         host: new URL(origin).host, target, body, keyId: "test", secret: "test",
         millis: Date.now(),
     });
-    const response = await fetch(origin, { method: "POST", headers, body });
+    const response = await fetch(origin, { method: "POST", headers: { ...headers, ...moreHeaders }, body });
     const answer = await response.json();
     if (!response.ok) {
         throw new Error(`${operation}: ${JSON.stringify(answer)}`);
@@ -113,21 +113,23 @@ export async function startCluster(count, { archive = false } = {}) {
     };
 }
 
-/** A function that remembers what it was called with, and answers what it is told to. */
+/** A function that remembers what it was called with and at which paths, and answers what it is told to. */
 export async function startFunction() {
     const calls = [];
+    const paths = [];
     const state = { status: 200 };
     const server = createServer((request, response) => {
         let body = "";
         request.on("data", (part) => { body += part; });
         request.on("end", () => {
             calls.push(JSON.parse(body));
+            paths.push(request.url);
             response.writeHead(state.status).end("{}");
         });
     });
     await new Promise((done) => { server.listen(0, "127.0.0.1", done); });
     server.unref(); // a test that fails leaves it behind
-    return { url: `http://127.0.0.1:${server.address().port}/hook`, calls, state, stop: () => server.close() };
+    return { url: `http://127.0.0.1:${server.address().port}/hook`, calls, paths, state, stop: () => server.close() };
 }
 
 /** The browser also logs each call that a node refuses, or that finds no node. Pages handle those, and show them. */

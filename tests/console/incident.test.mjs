@@ -190,7 +190,7 @@ test("a consumer is rewound, and its lag is counted in records", async () => {
 test("no list says OK while a record that was given up waits", async () => {
     const target = await startFunction();
     await run("table", "create", "failures", "--key", "TriggerId:S", "--sort", "FailureId:S");
-    const settings = { maximumRetryAttempts: 0, onFailure: "table:failures", plainRecords: true };
+    const settings = { maximumRetryAttempts: 0, outageMillis: 0, onFailure: "table:failures", plainRecords: true };
     const { triggerId } = await ask("Triggers.CreateTrigger", {
         tableName: "shelf",
         name: "mailer",

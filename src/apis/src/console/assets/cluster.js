@@ -366,7 +366,7 @@ export function watchTriggers(signal) {
     });
 }
 
-/** Whether the function of a trigger does not take what it is called with. */
+/** Whether a trigger is on, and its function does not take what it is called with or its table is deleted. */
 export const isFailing = (trigger) => trigger.enabled && trigger.lastResult.startsWith("PROBLEM");
 
 /** Whether a node is known not to answer. */

@@ -44,12 +44,23 @@ function health(cluster, sample) {
         el("div.notice", { class: kind }, text, effects, advice ? el("div.muted", prose(advice)) : null));
 }
 
+/** What is wrong with a trigger: in a few words, and in a sentence. */
+function triggerTrouble(trigger) {
+    if (!isFailing(trigger)) {
+        return { brief: "has given up records", detail: "They wait to be delivered again." };
+    }
+    if (trigger.tableDeleted) {
+        return { brief: "has lost its table", detail: "It gets no changes, also not from a new table of the same name." };
+    }
+    return { brief: "is failing", detail: trigger.lastResult.replace(/^PROBLEM: /, "") };
+}
+
 /** Triggers that fail: the cluster is well, but somebody waits for changes. */
 const failures = () => state.triggers.filter((trigger) => isFailing(trigger) || trigger.hasFailures).map((trigger) =>
     el("div.notice.warn", { "data-key": trigger.triggerId },
-        `A trigger of ${trigger.tableName} ${isFailing(trigger) ? "is failing" : "has given up records"}: `,
+        `A trigger of ${trigger.tableName} ${triggerTrouble(trigger).brief}: `,
         link(`#/triggers/${trigger.triggerId}`, trigger.name || trigger.target),
-        `. ${isFailing(trigger) ? trigger.lastResult.replace(/^PROBLEM: /, "") : "They wait to be delivered again."}`));
+        `. ${triggerTrouble(trigger).detail}`));
 
 function nodeRow(node, cluster, sample) {
     const rates = sample?.nodes.get(node.nodeId);

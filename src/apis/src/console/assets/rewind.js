@@ -9,13 +9,16 @@ const PLACES = [
     ["AT_TIMESTAMP", "The records since a time"],
     ["LATEST", "After the newest record"],
 ];
+const SNAPSHOT = ["SNAPSHOT", "The items that the table has, then all later changes"];
 
 /**
  * @param {string} title
  * @param {(place: string, ms?: number) => Promise<unknown>} rewind
+ * @param {{offersSnapshot?: boolean}} options Only a trigger can be moved to a snapshot.
  */
-export function openRewind(title, rewind) {
-    const [place, time] = [select("rewind-to", PLACES), timeInput("rewind-time", { required: true })];
+export function openRewind(title, rewind, { offersSnapshot = false } = {}) {
+    const place = select("rewind-to", offersSnapshot ? [...PLACES, SNAPSHOT] : PLACES);
+    const time = timeInput("rewind-time", { required: true });
     const timeField = field("Since", time.element, "In your time zone. Records that are trimmed do not come again.");
     const choose = () => {
         timeField.hidden = time.element.disabled = place.value !== "AT_TIMESTAMP";

@@ -126,7 +126,7 @@ async function readersOf(name) {
     const lists = ["Triggers.ListTriggers", "Consumers.ListConsumers"];
     const [{ triggers }, { consumers }] = await Promise.all(lists.map((list) => call(list, { tableName: name })));
     return [
-        ...triggers.map((trigger) =>
+        ...triggers.filter(({ tableDeleted }) => !tableDeleted).map((trigger) =>
             ["trigger ", triggerLink(trigger), trigger.streamArn && " (ends with this stream)"]),
         ...consumers.map(({ name: consumer }) => ["consumer ", link("#/consumers", consumer)]),
     ];
@@ -158,7 +158,8 @@ export function streamPanel(table, onDone) {
     const type = table.StreamSpecification?.StreamViewType;
     const isOn = Boolean(table.StreamSpecification?.StreamEnabled);
     const earlier = table.LatestStreamArn;
-    const triggers = state.triggers.filter(({ tableName }) => tableName === name);
+    // The trigger of a deleted table of the same name gets nothing from this one.
+    const triggers = state.triggers.filter(({ tableName, tableDeleted }) => tableName === name && !tableDeleted);
     return el("section.switch-panel", { class: isOn ? "on" : "", "data-key": `stream-${isOn}` },
         el("div.grow", el("strong", isOn ? "Stream is on" : "Stream is off"), el("span.muted", isOn
             ? ` Every change is recorded: ${VIEW_TYPES[type].text}.`

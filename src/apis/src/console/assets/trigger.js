@@ -8,7 +8,7 @@ import {
 } from "./dom.js";
 import { toNumbers, write } from "./json.js";
 import { openRewind } from "./rewind.js";
-import { changeTrigger, lagOf, resultBadge, stateBadge, TABLE_DESTINATION, testTrigger } from "./triggers.js";
+import { changeTrigger, copyProgress, lagBadge, resultBadge, stateBadge, TABLE_DESTINATION, testTrigger } from "./triggers.js";
 import { keyText } from "./value.js";
 
 const EVERY_MILLIS = 1500;
@@ -21,13 +21,18 @@ function destination(text) {
     return table ? ["table ", link(`#/tables/${table}`, table)] : el("span.mono", text);
 }
 
-function settingsFacts({ settings, headerNames, createdMillis: created, lostMillis: lost, tableName: table, streamArn: arn }) {
+function settingsFacts(trigger) {
+    const { settings, headerNames, createdMillis: created, lostMillis: lost, tableName: table, streamArn: arn } = trigger;
     return facts(
-        ["Table", link(`#/tables/${table}`, table)], arn && ["Only the stream", el("span.mono", arn.split("/").at(-1))],
+        // A table of the same name may exist, but it is not this trigger's.
+        ["Table", trigger.tableDeleted ? `${table} (deleted)` : link(`#/tables/${table}`, table)],
+        arn && ["Only the stream", el("span.mono", arn.split("/").at(-1))],
         ["Created", moment(created)], ["Batch size", count(settings.batchSize)],
         lost && ["Lost records at", moment(lost)],
         ["Batching window", duration(settings.maximumBatchingWindowMillis)],
         ["Retries", none(settings.maximumRetryAttempts)],
+        settings.maximumRetryAttempts !== -1 && ["Outage", el("span",
+            { title: "A webhook may be down so long before its failures count as attempts" }, duration(settings.outageMillis))],
         ["Record age", settings.maximumRecordAgeSeconds === -1 ? "no limit"
             : duration(settings.maximumRecordAgeSeconds * 1000)],
         ["Calls per shard", el("span", { title: "At the same time; each key stays in order" }, settings.parallelizationFactor)],
@@ -37,6 +42,7 @@ function settingsFacts({ settings, headerNames, createdMillis: created, lostMill
         settings.tumblingWindowSeconds > 0 && ["Tumbling window", duration(settings.tumblingWindowSeconds * 1000)],
         settings.plainRecords && ["Records", "in plain JSON"],
         headerNames.length > 0 && ["Headers", headerNames.join(", ")],
+        trigger.hasClientCertificate && ["Client certificate", "is set"],
         settings.onFailure && ["Records given up go to", destination(settings.onFailure)],
         settings.filters.patterns.length > 0 && ["Filters", el("pre", settings.filters.patterns.join("\n"))]);
 }
@@ -55,7 +61,8 @@ function shardRow(shard, trigger) {
         cells: [
             el("span", { title: shard.shardId }, partitionOf(shard.shardId)),
             shard.done ? badge("done") : shard.nodeId ? `node ${shard.nodeId}` : "–",
-            lag(shard.lagMillis), trying(shard, trigger),
+            shard.copying ? [badge("copying", "warn"), ` ${plural(shard.copiedItems ?? 0, "item")} so far`] : lag(shard.lagMillis),
+            trying(shard, trigger),
             shard.lastError ? [shard.lastError, " ", el("span.muted", moment(shard.lastErrorMillis))] : "–",
         ],
     };
@@ -89,7 +96,11 @@ const callsCard = (calls) => el("section.card", el("h2", "Last calls"),
 const rewind = (triggerId, onDone) => openRewind("Rewind the trigger", async (place, startingTimestampMillis) => {
     await call("Triggers.RewindTrigger", { triggerId, startingPosition: `STARTING_POSITION_${place}`, startingTimestampMillis });
     onDone();
-});
+}, { offersSnapshot: true });
+
+const deletedTableNotice = ({ tableName }) => el("div.notice.bad", { role: "alert", "data-key": "table-deleted" },
+    `The table of this trigger is deleted. The trigger gets no new changes, also not from a new table named ${tableName}. `,
+    "Create a new trigger for such a table.");
 
 function failureRow(failure) {
     const record = JSON.parse(failure.record);
@@ -131,8 +142,9 @@ export function triggerPage({ root, signal, parts: [id] }) {
     const [head, calls, shards, failures] = [0, 1, 2, 3].map(() => el("div"));
     root.append(head, calls, shards, failures);
     const text = "This deletes the trigger with its settings and its position, so its function is no longer called. "
-        + "The table, its stream and the table of failed records are kept, but the failed records can no longer be "
-        + "delivered again. This cannot be undone. To stop deliveries and keep the position, pause the trigger instead.";
+        + "The table, its stream and the table of failed records are kept. Only a new trigger with the same name or function, "
+        + "and the same table of failed records, can deliver these records again. "
+        + "This cannot be undone. To stop deliveries and keep the position, pause the trigger instead.";
     const remove = () => confirm("Delete the trigger", text, "Delete the trigger", async () => {
         await call("Triggers.DeleteTrigger", { triggerId: id });
         location.hash = "#/triggers";
@@ -143,15 +155,18 @@ export function triggerPage({ root, signal, parts: [id] }) {
     };
     const draw = (trigger) => {
         const isOn = trigger.enabled;
+        const copy = copyProgress(trigger);
         update(head, pageHead(trigger.name || el("span.mono", trigger.target),
             [trigger.name && el("p.mono.muted", trigger.target),
-                facts(["State", stateBadge(trigger)], ["Lag", lag(lagOf(trigger))], ["Last result", resultBadge(trigger)]),
+                facts(["State", stateBadge(trigger)], ["Lag", lagBadge(trigger)], copy && ["Snapshot", copy],
+                    ["Last result", resultBadge(trigger)]),
                 settingsFacts(trigger)],
             [button(isOn ? "Pause" : "Resume", () => toggle(!isOn), isOn ? "" : "primary", { "data-key": `toggle-${isOn}` }),
                 button("Test", () => testTrigger(id), "", { "data-key": "test", title: "Calls the function without records" }),
                 button("Change", () => changeTrigger(trigger, refresh), "", { "data-key": `change-${trigger.updatedMillis}` }),
                 button("Rewind", () => rewind(id, refresh), "", { "data-key": "rewind" }),
-                button("Delete", remove, "quiet", { "data-key": "delete" })]));
+                button("Delete", remove, "quiet", { "data-key": "delete" })]),
+        trigger.tableDeleted && deletedTableNotice(trigger));
         update(shards, shardsCard(trigger));
     };
     const refresh = poll(signal, EVERY_MILLIS, async () => {

@@ -3,7 +3,7 @@
 import { call, isFailing, listTables, poll, settled } from "./cluster.js";
 import { checkbox, field, input, openForm, select } from "./dialog.js";
 import {
-    badge, button, commandLine, dataTable, el, empty, lag, link, pageHead, problem, tell, tellError, update,
+    badge, button, commandLine, dataTable, el, empty, lag, link, pageHead, plural, problem, tell, tellError, update,
 } from "./dom.js";
 
 const EVERY_MILLIS = 2000;
@@ -16,13 +16,42 @@ const FAILURES_KEY = [["TriggerId", "HASH"], ["FailureId", "RANGE"]];
 const STARTS = [
     ["LATEST", "New changes only"],
     ["TRIM_HORIZON", "All changes that are recorded, the oldest first"],
+    ["SNAPSHOT", "The items that the table has, then all later changes"],
 ];
+/** The node replaces the tokens in an address by this text and a fingerprint. */
+const HIDDEN_PART = "~hidden~";
 
 /** How far behind the shard is that is behind most. */
-export const lagOf = (trigger) => Math.max(0, ...trigger.shards.map(({ lagMillis }) => lagMillis ?? 0));
+const lagOf = (trigger) => Math.max(0, ...trigger.shards.map(({ lagMillis }) => lagMillis ?? 0));
+
+/**
+ * How far the copy of the table's items has come; `null` if the trigger did not begin with a snapshot.
+ * @param {{shards: {copying: boolean, copiedItems?: number}[]}} trigger
+ */
+export function copyProgress({ shards }) {
+    const copies = shards.filter(({ copying, copiedItems }) => copying || copiedItems !== undefined);
+    if (copies.length === 0) {
+        return null;
+    }
+    const items = plural(copies.reduce((sum, { copiedItems }) => sum + (copiedItems ?? 0), 0), "item");
+    const left = copies.filter(({ copying }) => copying).length;
+    return left === 0 ? `complete, ${items} copied` : `${items} copied so far, ${plural(left, "partition")} left`;
+}
+
+/**
+ * The lag of a trigger. During a copy the lag is no measure of the work that remains, so the copy is shown instead.
+ * @param {{shards: {copying: boolean, copiedItems?: number, lagMillis?: number}[]}} trigger
+ */
+export function lagBadge(trigger) {
+    const isCopying = trigger.shards.some(({ copying }) => copying);
+    return isCopying ? badge("copying", "warn", copyProgress(trigger)) : lag(lagOf(trigger));
+}
 
 /** Whether it delivers. All shards being done with, no stream of its table is on. */
-export function stateBadge({ enabled, shards }) {
+export function stateBadge({ enabled, shards, tableDeleted }) {
+    if (tableDeleted) {
+        return [badge("table is deleted", "bad"), !enabled && badge("paused", "warn")];
+    }
     if (!enabled) {
         return badge("paused", "warn");
     }
@@ -46,6 +75,13 @@ const none = (create) => empty("There is no trigger yet",
     el("p", button("Create a trigger", create, "primary")), el("p.muted", "Or from a terminal:"),
     commandLine("trigger create airports http://localhost:8080/hook"));
 
+/**
+ * What to know before editing an address that the node shows only in part.
+ * @param {string} address
+ */
+const hiddenPartHint = (address) => address.includes(HIDDEN_PART)
+    && " Its tokens are hidden, and are kept if you leave the address as it is. To change it, type the whole address.";
+
 /** Where records go that are given up: nowhere, into a table, or to an address. */
 function onFailureFields(chosen = "") {
     const isTable = chosen.startsWith(TABLE_DESTINATION);
@@ -58,7 +94,7 @@ function onFailureFields(chosen = "") {
     });
     const places = {
         table: [table, field("Table of failures", table, "It is created if it does not exist.")],
-        address: [address, field("Address", address, "It receives them by POST, with the error.")],
+        address: [address, field("Address", address, ["It receives them by POST, with the error.", hiddenPartHint(chosen)])],
     };
     const choose = () => Object.entries(places).forEach(([name, [box, element]]) => {
         element.hidden = kind.value !== name;
@@ -94,8 +130,28 @@ async function makeFailuresTable({ onFailure: destination }) {
     }
 }
 
+/**
+ * The node never returns a client certificate, so an empty field keeps the present one.
+ * @param {boolean} hasCertificate
+ */
+function certificateFields(hasCertificate) {
+    const pem = el("textarea.mono", { id: "client-certificate", rows: 2, spellcheck: "false", autocomplete: "off" });
+    const remove = checkbox("remove-certificate", "Remove the client certificate");
+    remove.box.addEventListener("change", () => { pem.disabled = remove.box.checked; });
+    const hint = "PEM with the certificate, its chain and its private key. It is never shown. Empty: no change.";
+    return {
+        elements: [field("Client certificate", pem, hint), hasCertificate && remove.element],
+        read() {
+            if (remove.box.checked) {
+                return { clientCertificate: "" };
+            }
+            return pem.value.trim() ? { clientCertificate: pem.value } : {};
+        },
+    };
+}
+
 /** What a form says of the settings that all triggers have. */
-function settingsFields(settings = {}) {
+function settingsFields(settings = {}, hasCertificate = false) {
     const number = (id, name, fallback, hint, properties = {}) => {
         const box = input(id, { type: "number", value: settings[name] ?? fallback, required: true, ...properties });
         return { element: field(hint[0], box, hint[1]), name, read: () => Number(box.value) };
@@ -105,6 +161,8 @@ function settingsFields(settings = {}) {
         number("window", "maximumBatchingWindowMillis", 0, ["Batching window, ms", "longest wait for more records"],
             { min: 0, max: 300_000 }),
         number("retries", "maximumRetryAttempts", -1, ["Retries", "−1: until records are too old"], { min: -1, max: 10_000 }),
+        number("outage", "outageMillis", 300_000, ["Outage, ms", "a webhook may be down so long before failures count"],
+            { min: 0, max: 86_400_000 }),
         number("record-age", "maximumRecordAgeSeconds", -1, ["Record age, s", "older ones are given up; −1: no limit"],
             { min: -1, max: 604_800 }),
         number("parallel", "parallelizationFactor", 1, ["Calls per shard", "each key stays in order"],
@@ -123,11 +181,13 @@ function settingsFields(settings = {}) {
     filters.value = (settings.filters?.patterns ?? []).join("\n");
     const secret = input("secret", { type: "password", autocomplete: "new-password", maxlength: 256 });
     const onFailure = onFailureFields(settings.onFailure);
+    const certificate = certificateFields(hasCertificate);
     return {
         elements: [
             el("div.fields", numbers.map(({ element }) => element)), bisect.element, report.element,
             field("Filters, one a line", filters, 'Patterns like {"eventName": ["INSERT"]}; empty: all records.'),
             onFailure.elements, field("Secret", secret, "It signs the calls, and is never shown. Empty: no change."),
+            certificate.elements,
         ],
         read: () => ({
             ...Object.fromEntries(numbers.map(({ name, read }) => [name, read()])),
@@ -136,6 +196,7 @@ function settingsFields(settings = {}) {
             filters: { patterns: filters.value.split("\n").map((text) => text.trim()).filter(Boolean) },
             onFailure: onFailure.read(),
             ...secret.value && { secret: secret.value },
+            ...certificate.read(),
         }),
     };
 }
@@ -183,9 +244,10 @@ const isSame = (one, other) => JSON.stringify(one) === JSON.stringify(other);
 /** The form that changes a trigger. It says only what is changed in it, so that what others change meanwhile stays. */
 export function changeTrigger(trigger, onDone) {
     const target = targetField(trigger.target);
-    const settings = settingsFields(trigger.settings);
+    const settings = settingsFields(trigger.settings, trigger.hasClientCertificate);
     let shown = { target: trigger.target, ...trigger.settings };
-    openForm("Change the trigger", [field("URL to call", target, TARGET_HINT), settings.elements], {
+    const targetHint = hiddenPartHint(trigger.target) || TARGET_HINT;
+    openForm("Change the trigger", [field("URL to call", target, targetHint), settings.elements], {
         submit: "Save",
         wide: true,
         run: async () => {
@@ -218,7 +280,7 @@ function row(trigger) {
         cells: [
             [link(href, trigger.name || trigger.target, { class: "strong" }), trigger.name && el("div.mono.muted", trigger.target)],
             link(`#/tables/${trigger.tableName}`, trigger.tableName),
-            stateBadge(trigger), lag(lagOf(trigger)), resultBadge(trigger),
+            stateBadge(trigger), lagBadge(trigger), resultBadge(trigger),
         ],
     };
 }
