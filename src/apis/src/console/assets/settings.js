@@ -1,4 +1,4 @@
-// What else belongs to a table: its ARN, tags, protection and retention, a split, and its recent changes.
+// What else belongs to a table: its ARN, tags, protection and retention, whether it records writers, a split, and its recent changes.
 
 import { Chart } from "./chart.js";
 import { call } from "./cluster.js";
@@ -67,12 +67,14 @@ function split(tableName, present, refresh) {
 /**
  * @param {Table} table
  * @param {Tag[] | Error} tags
- * @param {{retentionMs: number, partitions: unknown[]}} described
+ * @param {{retentionMs: number, partitions: unknown[], recordWriters: boolean}} described
  * @param {() => void} refresh
  */
-export function settingsCard(table, tags, { retentionMs, partitions: { length } }, refresh) {
+export function settingsCard(table, tags, { retentionMs, partitions: { length }, recordWriters }, refresh) {
     const { TableName, DeletionProtectionEnabled: isProtected } = table;
     const protect = () => call("UpdateTable", { TableName, DeletionProtectionEnabled: !isProtected }).then(refresh);
+    const switchWriters = () =>
+        call("Tables.UpdateTable", { tableName: TableName, recordWriters: !recordWriters }).then(refresh);
     /** @type {(name: string, value: unknown, text: string, run: () => unknown) => Element} */
     const row = (name, value, text, run) =>
         el(
@@ -95,6 +97,9 @@ export function settingsCard(table, tags, { retentionMs, partitions: { length } 
         row("Tags", chips, "Add a tag…", () => addTag(table, refresh)),
         row("Deletion protection", isProtected ? "on" : "off", isProtected ? "Allow deletion" : "Protect", protect),
         row("Retention", duration(retentionMs), "Change…", () => changeRetention(TableName, retentionMs, refresh)),
+        recordWriters
+            ? row("Writers", "each record names its access key and trace", "Stop recording writers", switchWriters)
+            : row("Writers", "not recorded", "Record writers", switchWriters),
         row("Split into", plural(length, "partition"), "Split…", () => split(TableName, length, refresh)),
     );
 }

@@ -48,7 +48,7 @@ function images({ newImage: fresh, oldImage: old }, viewType) {
 
 /** A record: a line that opens. It is made once, so that what was opened stays open whatever comes. */
 export function recordLine({ record, shard }) {
-    const { eventName } = record;
+    const { eventName, writer } = record;
     const body = el("div.record-body");
     const onToggle = ({ target }) => {
         if (target.open && body.childElementCount === 0) {
@@ -57,6 +57,8 @@ export function recordLine({ record, shard }) {
                 ["Event id", el("span.mono", record.eventId)],
                 shard.ShardId && ["Shard", el("span.mono", { title: shard.ShardId }, shardName(shard.ShardId))],
                 ["Size", `${count(record.sizeBytes)} bytes`],
+                writer && ["Writer", writer.name],
+                writer?.traceparent && ["Traceparent", el("span.mono", writer.traceparent)],
                 record.transaction && ["Transaction", el("span", el("span.mono", record.transaction.id),
                     `, ${plural(record.transaction.changes, "change")}`)]), images(record, shard.viewType),
             restoreButtons(shard.tableName, record));
@@ -65,7 +67,8 @@ export function recordLine({ record, shard }) {
     return el("details.record", { ontoggle: onToggle },
         el("summary", badge(eventName.toLowerCase(), EVENT_KINDS[eventName]),
             el("span.when", moment(record.committedMs, true)),
-            el("strong.record-key", keyText(record.keys)), el("span.summary", summary(record))), body);
+            el("strong.record-key", keyText(record.keys)),
+            el("span.summary", writer && el("span.change.muted", `by ${writer.name}`), summary(record))), body);
 }
 
 /** Makes these the children of an element, and leaves those alone that stay: what is open in them, selected or focused. */

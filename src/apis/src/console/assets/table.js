@@ -88,7 +88,8 @@ export function tablePage({ root, signal, query, parts: [name] }) {
     const refresh = poll(signal, EVERY_MILLIS, async () => {
         const { Table: table } = await call("DescribeTable", { TableName: name }, signal);
         draw(table);
-        drawMore((await call("Tables.DescribeTable", { tableName: name, measureIndexes: true }, signal)).table);
+        const { table: details } = await call("Tables.DescribeTable", { tableName: name, measureIndexes: true }, signal);
+        drawMore(details);
         streamArn = Boolean(table.StreamSpecification?.StreamEnabled) && table.LatestStreamArn;
         activity.hidden = !streamArn;
         browser?.follow(streamArn);
@@ -96,7 +97,8 @@ export function tablePage({ root, signal, query, parts: [name] }) {
         load = described.partitions.reduce((sum, partition) => sum + partition.load, 0);
         draw(table);
         update(partitions, partitionsCard(described));
-        update(settings, settingsCard(table, await tagsOf(table.TableArn, signal).catch((error) => error), described, refresh));
+        const tags = await tagsOf(table.TableArn, signal).catch((error) => error);
+        update(settings, settingsCard(table, tags, { ...described, recordWriters: details.recordWriters }, refresh));
     }, (error) => {
         if (error.name === "ResourceNotFoundException") {
             update(head, pageHead(name));
