@@ -26,7 +26,7 @@ import { backupMarks, openRestore, restoreMoment, untilPresent } from "./timelin
  *     createdMs: number, expiresMs?: number, items: number, itemsLeft: number, bytes: number, own: boolean,
  *     folder: string}} Backup
  * @typedef {{targetTableName: string, sourceTableName: string, timeMs: number, startedMs: number, items: number,
- *     itemsExpected: number, failure?: string,
+ *     itemsExpected: number, failure?: string, triggers: string[], consumers: string[], notes: string[],
  *     status: "RESTORE_STATUS_COMPLETED" | "RESTORE_STATUS_FAILED" | "RESTORE_STATUS_IN_PROGRESS"}} Restore
  */
 
@@ -174,6 +174,16 @@ function backupRow(backup, refresh) {
 }
 
 /**
+ * The triggers and consumers that a restore has brought, and what it has left behind.
+ * @param {Restore} restore
+ */
+const restoredReaders = ({ triggers, consumers, notes }) => [
+    triggers.map((name) => el("div", "trigger ", link("#/triggers", name))),
+    consumers.map((name) => el("div", "consumer ", link("#/consumers", name))),
+    notes.map((note) => el("p.caution", note)),
+];
+
+/**
  * @param {Restore} restore
  * @param {() => void} refresh
  */
@@ -193,13 +203,20 @@ function restoreRow(restore, refresh) {
             ),
     }[restore.status]();
     const target = link(`#/tables/${targetTableName}`, targetTableName);
-    const cells = [target, restore.sourceTableName, moment(restore.timeMs), count(items), state];
+    const cells = [
+        target,
+        restore.sourceTableName,
+        moment(restore.timeMs),
+        count(items),
+        state,
+        restoredReaders(restore),
+    ];
     return { key: `${targetTableName} ${restore.startedMs}`, cells };
 }
 
 /**
  * @param {string} title
- * @param {string[]} heads
+ * @param {(string | {text: string, class: string})[]} heads
  * @param {object[]} rows
  */
 const card = (title, heads, rows) =>
@@ -260,7 +277,7 @@ function watch(tableName, signal) {
             ),
             card(
                 "Restores",
-                ["New table", "From", "Moment", "Items", "Status"],
+                ["New table", "From", "Moment", "Items", "Status", { text: "Notes", class: "prose" }],
                 shown.map((restore) => restoreRow(restore, refresh)),
             ),
         );

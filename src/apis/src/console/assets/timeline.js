@@ -9,7 +9,8 @@ import { presentMs, timeInput } from "./find.js";
 /**
  * @typedef {{windowId: string, tableName: string, earliestMs: number, latestMs: number, items: number, ready: boolean,
  *     deleted: boolean, interrupted: boolean, own: boolean, folder: string, flaw?: string}} RecoveryWindow
- * @typedef {{targetTableName: string, withSettings: boolean}} Target
+ * @typedef {{targetTableName: string, withSettings: boolean, withTriggers: boolean,
+ *     failureTableSuffix: string}} Target
  * @typedef {{backupName: string, tableName: string, createdMs: number}} Backup
  */
 
@@ -38,6 +39,42 @@ export const backupMarks = ({ tableName, earliestMs, latestMs }, backups) =>
             }),
         );
 
+/** The choice of what a restore brings besides the items. */
+function extrasFields() {
+    const settings = checkbox("restore-settings", "With its settings", false, "Stream, expiry, tags, policies.");
+    const triggers = checkbox(
+        "restore-triggers",
+        "With its triggers and consumers",
+        false,
+        "The triggers are paused. Once resumed, they deliver what was still due.",
+    );
+    const suffix = input("restore-failure-suffix", { placeholder: "_restored", pattern: "[\\w.\\-]*" });
+    const suffixField = field(
+        "Suffix for the tables of failures",
+        suffix,
+        "Empty: the restored triggers keep their tables of failures. These tables are not restored with this one: " +
+            "restore or create any that is missing before you resume its trigger.",
+    );
+    const choose = () => {
+        const withTriggers = triggers.box.checked;
+        // Triggers need the stream, which is one of the settings.
+        settings.box.checked ||= withTriggers;
+        settings.box.disabled = withTriggers;
+        suffixField.hidden = !withTriggers;
+        suffix.disabled = !withTriggers;
+    };
+    triggers.box.addEventListener("change", choose);
+    choose();
+    return {
+        elements: [settings.element, triggers.element, suffixField],
+        read: () => ({
+            withSettings: settings.box.checked,
+            withTriggers: triggers.box.checked,
+            failureTableSuffix: triggers.box.checked ? suffix.value : "",
+        }),
+    };
+}
+
 /**
  * Asks for the name of a new table, and begins to restore into it.
  * @param {string} title
@@ -48,13 +85,13 @@ export const backupMarks = ({ tableName, earliestMs, latestMs }, backups) =>
  */
 export function openRestore(title, source, fields, begin, onDone) {
     const target = input("restore-target", { required: true, value: `${source}_restored`, maxlength: 255 });
-    const settings = checkbox("restore-settings", "With its settings", false, "Stream, expiry, tags, policies.");
-    const all = [fields, field("New table", target, "No other table is changed."), settings.element];
+    const extras = extrasFields();
+    const all = [fields, field("New table", target, "No other table is changed."), extras.elements];
     return openForm(title, all, {
         submit: "Restore",
         wide: true,
         run: async () => {
-            await begin({ targetTableName: target.value, withSettings: settings.box.checked });
+            await begin({ targetTableName: target.value, ...extras.read() });
             tell(`Table ${target.value} is being restored`, "ok");
             onDone();
         },
