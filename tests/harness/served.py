@@ -62,6 +62,11 @@ class Served(Node):
     def run(self, *words, code=0):
         return run(*words, "--endpoint", self.address, "--timeout", "30s", code=code)
 
+    def attempt(self, *words):
+        """The finished command, whatever its exit code is."""
+        command = [PROGRAM, *map(str, words), "--endpoint", self.address, "--timeout", "30s"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+
     def json(self, *words):
         return json.loads(self.run(*words, "--output", "json"))
 
