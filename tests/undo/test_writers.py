@@ -1,0 +1,64 @@
+"""An undo selects the writes of one access key, and names itself in its own."""
+
+import json
+import subprocess
+
+import pytest
+from conftest import mark
+from harness.closed import Cluster
+from harness.nodes import TIMEOUT_SECONDS
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    made = Cluster(tmp_path_factory.mktemp("closed"))
+    try:
+        yield made.start(1)
+    finally:
+        made.end()
+
+
+def put(db, table, **prices):
+    for id, price in prices.items():
+        db.put_item(TableName=table, Item={"id": {"S": id}, "price": {"N": str(price)}})
+
+
+def prices_in(db, table):
+    items = db.scan(TableName=table, ConsistentRead=True)["Items"]
+    return {item["id"]["S"]: int(item["price"]["N"]) for item in items}
+
+
+def client_of_new_key(cluster, name):
+    return cluster.client(cluster.run("key", "create", name, "--quiet"))
+
+
+def test_only_the_writes_of_one_key_are_undone(cluster):
+    cluster.table("products")
+    cluster.run("stream", "writers", "products", "on")
+    shop = client_of_new_key(cluster, "shop")
+    job = client_of_new_key(cluster, "job")
+    put(shop, "products", tea=12, rice=12, salt=12)
+    since = mark()
+    put(job, "products", tea=0, salt=0, dust=0)
+    put(shop, "products", rice=0, salt=3)
+    undo = ["undo", "products", "--from", since, "--writer", "job"]
+
+    # The command that a plan prints must select the same writes.
+    assert "--writer='job'" in cluster.run(*undo)
+    cluster.run(*undo, "--yes", fails=True)  # `salt` has a later write, and is left alone
+    assert prices_in(shop, "products") == {"tea": 12, "rice": 0, "salt": 3}
+
+    search = ["stream", "tail", "products", "--from", since, "--to", "now", "--writer", "(undo)", "--output", "json"]
+    records = [json.loads(line) for line in cluster.run(*search).splitlines()]
+    assert sorted(record["keys"]["id"] for record in records) == ["dust", "tea"]
+
+
+def test_a_table_without_writers_has_nothing_to_undo_by_writer(cluster):
+    cluster.table("plain")
+    job = client_of_new_key(cluster, "other-job")
+    since = mark()
+    put(job, "plain", tea=0)
+    command = cluster.command("undo", "plain", "--from", since, "--writer", "other-job", "--yes")
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    assert "does not record writers" in done.stderr
+    assert prices_in(job, "plain") == {"tea": 0}
