@@ -167,6 +167,51 @@ def test_a_trigger_reaches_no_further_than_its_creator_and_the_operator_allow(cl
     until("the call being refused", lambda: "--function-deny" in client.get_event_source_mapping(UUID=made)["LastProcessingResult"])
 
 
+RESTORE = ["dynamodb:RestoreTableFromBackup", "dynamodb:ListBackups", "dynamodb:Describe*", "dynamodb:Scan", "dynamodb:Query",
+           "dynamodb:*Item", "dynamodb:TagResource", "dynamodb:PutResourcePolicy"]
+
+
+def back_up(cluster, table):
+    """Returns the ARN of a backup, once that is available."""
+    client = cluster.client()
+    arn = client.create_backup(TableName=table, BackupName="backup")["BackupDetails"]["BackupArn"]
+
+    def status():
+        return client.describe_backup(BackupArn=arn)["BackupDescription"]["BackupDetails"]["BackupStatus"]
+
+    until("the backup is available", lambda: status() == "AVAILABLE")
+    return arn
+
+
+def test_restoring_triggers_needs_the_rights_to_create_them(own):
+    own.start(1, {"--archive": own.folder / "archive", "--archive-key": own.flags["--encryption-key"]})
+    own.table("users")
+    own.run("trigger", "create", "users", own.nodes[0].url, "--no-test", "--paused", "--name", "verify", "--on-failure", "table:failed")
+    restore = ["restore", "--backup", back_up(own, "users"), "--to", "copy", "--with-triggers"]
+    everything = allow([*RESTORE, "dynamodb:GetRecords", "lambda:CreateEventSourceMapping"])
+    withheld = [
+        ("lambda:CreateEventSourceMapping", "*"),
+        ("dynamodb:GetRecords", ARN + "users/stream/*"),
+        ("dynamodb:GetRecords", ARN + "copy/stream/*"),
+        ("dynamodb:PutItem", ARN + "failed"),
+    ]
+    for number, (action, resource) in enumerate(withheld):
+        key = own.key(f"lacking{number}", everything, allow(action, resource, Effect="Deny"))
+        assert action in own.run(*restore, key=key, fails=True)
+    assert code(own.client().describe_table, TableName="copy") == "ResourceNotFoundException"
+    own.run(*restore, key=own.key("restorer", everything))
+    assert sorted(trigger["name"] for trigger in own.json("trigger", "list")) == ["verify", "verify-restored"]
+
+
+def test_restoring_access_keys_needs_an_action_of_its_own(cluster):
+    method = "/watertable.v1.AccessKeys/RestoreAccessKeys"
+    action = "watertable:RestoreAccessKeys"
+    status, message = cluster.grpc(cluster.key("all-but-restore", allow("*"), allow(action, Effect="Deny")), method)
+    assert (status, action in message) == ("PERMISSION_DENIED", True)
+    # This cluster has no archive, which only an authorized caller learns.
+    assert "archive" in cluster.grpc(cluster.key("key-restorer", allow(action)), method)[1]
+
+
 def test_the_life_of_a_key(cluster):
     def said(*keys):
         return [code(cluster.client(key).list_tables) for key in keys]
