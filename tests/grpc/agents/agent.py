@@ -107,6 +107,16 @@ async def resolved(table):
     return [[round(moment.timestamp() * 1000) for moment in times] for times in (followed, consumed)]
 
 
+async def writers(table, count):
+    """See test_writers.py."""
+    changes = await done(table.changes())
+    followed = [await done(changes.next()) for _ in range(count)]
+    await done(changes.close())
+    consumed = []
+    await done(table.process("writers", lambda batch: consumed.extend(batch.changes), until_idle=True))
+    return [[it.writer and [it.writer.name, it.writer.traceparent] for it in read] for read in (followed, consumed)]
+
+
 def numbers_in(batch):
     return [int(change.new["n"]) for change in batch.changes]
 
@@ -129,7 +139,8 @@ async def process(client, table, call):
             raise OSError("poison")
         if call["transactions"]:
             count = {":n": len(noted["numbers"])}
-            return api.Transaction().update(call["totals"], {"id": "total"}, "ADD n :n", values=count)
+            transaction = api.Transaction(traceparent=call.get("traceparent"))
+            return transaction.update(call["totals"], {"id": "total"}, "ADD n :n", values=count)
 
     def handle_blocking(batch):
         noted, seconds = begin(batch)
@@ -180,12 +191,18 @@ async def answer(client, call):
         call.get("keys", []),
     )
     table, options = client.table(name), {"condition": call.get("condition"), "values": natives(call.get("values"))}
+    trace = {"traceparent": call.get("traceparent")}
     match call["call"]:
         case "create":
             stream = "NEW_IMAGE" if call.get("stream") else None
             await done(
                 client.create_table(
-                    name, call["key"], sort=call.get("sort"), stream=stream, partitions=call["partitions"]
+                    name,
+                    call["key"],
+                    sort=call.get("sort"),
+                    stream=stream,
+                    partitions=call["partitions"],
+                    record_writers=call.get("record_writers", False),
                 )
             )
         case "list":
@@ -197,14 +214,20 @@ async def answer(client, call):
             await done(client.delete_table(name))
         case "stream_off":
             await done(table.set_stream(None))
+        case "set_record_writers":
+            await done(table.set_record_writers(call["record_writers"]))
+        case "records_writers":
+            return (await done(table.describe())).record_writers
+        case "writers":
+            return await writers(table, call["count"])
         case "put":
-            await done(table.put(natives(call["item"]), **options))
+            await done(table.put(natives(call["item"]), **options, **trace))
         case "get":
             return shown(await done(table.get(key)))
         case "update":
-            return shown(await done(table.update(key, call["expression"], **options)))
+            return shown(await done(table.update(key, call["expression"], **options, **trace)))
         case "delete":
-            return shown(await done(table.delete(key, **options)))
+            return shown(await done(table.delete(key, **options, **trace)))
         case "query":
             found = table.query(
                 call["expression"], values=options["values"], descending=True, page_size=call["page_size"]
@@ -213,11 +236,11 @@ async def answer(client, call):
         case "scan":
             return [shown(item) async for item in each(table.scan(page_size=call["page_size"]))]
         case "batch_write":
-            await done(table.batch_write(put=map(natives, call["put"]), delete=map(natives, call["delete"])))
+            await done(table.batch_write(put=map(natives, call["put"]), delete=map(natives, call["delete"]), **trace))
         case "batch_get":
             return list(map(shown, await done(table.batch_get(map(natives, keys)))))
         case "commit":
-            transaction = api.Transaction()
+            transaction = api.Transaction(**trace)
             for item in call["put"]:
                 transaction.put(name, natives(item), **options)
             await done(client.commit(transaction))

@@ -3,7 +3,7 @@
 Numbers are read as Decimal, which keeps all their digits."""
 
 from ._blocking import Batch, Changes, Client, Consumer, Table
-from ._records import Change, Index, Item, Page, TableInfo
+from ._records import Change, Index, Item, Page, TableInfo, Writer
 from ._transaction import Transaction
 from .errors import Cancelled, ConditionFailed, Error, Gap, NotFound, Rejected, Unavailable, Unknown
 
@@ -27,4 +27,5 @@ __all__ = [
     "Transaction",
     "Unavailable",
     "Unknown",
+    "Writer",
 ]

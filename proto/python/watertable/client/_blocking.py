@@ -110,6 +110,7 @@ class Table:
     describe = _blocking(aio.Table.describe)
     set_stream = _blocking(aio.Table.set_stream)
     set_time_to_live = _blocking(aio.Table.set_time_to_live)
+    set_record_writers = _blocking(aio.Table.set_record_writers)
     create_index = _blocking(aio.Table.create_index)
     delete_index = _blocking(aio.Table.delete_index)
     put = _blocking(aio.Table.put)

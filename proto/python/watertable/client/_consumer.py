@@ -60,7 +60,7 @@ class Batch:
     def __init__(self, message: consumers.ConsumedBatch, call: _Call | None) -> None:
         self.changes: list[Change] = [Change.of(record) for record in message.records]
         self.copied: list[Item] = [decode(item) for item in message.copied]
-        # Whether changes before it were missed. Only with `skip_gaps`.
+        # Whether changes before it were missed, or lost in a recovery. Only with `skip_gaps`.
         self.has_gap: bool = message.gap
         # Where the consumer is after it. Only with `positions`.
         self.position: str | None = message.position or None

@@ -115,7 +115,8 @@ class Member:
     def gap_error(self, batch: consumers.ConsumedBatch) -> errors.Gap | None:
         if not batch.gap or self._skips_gaps:
             return None
-        return errors.Gap(f"consumer {self._request.name} has missed changes; skip_gaps=True goes on")
+        what = "has missed changes, or a recovery has lost changes that it may have got"
+        return errors.Gap(f"consumer {self._request.name} {what}; skip_gaps=True goes on")
 
     def cancel(self) -> None:
         """Leaves at once. The next read joins again."""

@@ -4,6 +4,7 @@ import functools
 import hashlib
 import hmac
 import itertools
+import re
 import time
 import uuid
 from collections.abc import Mapping, Sequence
@@ -25,6 +26,8 @@ R = TypeVar("R", bound=Message)
 _CLUSTER = "watertable-cluster"
 _NODES = "watertable-nodes"
 _HEALTH_CHECK = "/grpc.health.v1.Health/Check"
+# A traceparent often comes from a stranger's request. gRPC would fail the write for other characters, or a huge value.
+_SENDABLE_TRACEPARENT = re.compile(r"[!-~]{1,512}")
 _ATTEMPT_SECONDS = 5
 # A node remembers an idempotency key for three minutes.
 _TIMEOUT_SECONDS_MAX = 150
@@ -46,6 +49,10 @@ def _signature(access_key: str, address: str, path: str, second: int) -> tuple[t
         digest = hmac.digest(digest, text.encode(), "sha256")
     signed = f"AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders=host;x-amz-date, Signature={digest.hex()}"
     return ("x-amz-date", date), ("authorization", signed)
+
+
+def _trace_metadata(traceparent: str | None) -> list[tuple[str, str]]:
+    return [("traceparent", traceparent)] if traceparent and _SENDABLE_TRACEPARENT.fullmatch(traceparent) else []
 
 
 class Nodes:
@@ -179,16 +186,19 @@ class Nodes:
         response: type[R],
         intent: Intent,
         item: tuple[str, Mapping[str, Any]] | None = None,
+        *,
+        traceparent: str | None = None,
     ) -> R:
         """`item`: the table and the key whose leader should get the call."""
         data, key = request.SerializeToString(), uuid.uuid4().hex
+        trace = _trace_metadata(traceparent)
         deadline, is_in_doubt = time.monotonic() + self.timeout, False
         for attempt in itertools.count(1):
             address = await self._leader(*item) if item and attempt == 1 else await self.choose()
             once = [("idempotency-key", key), ("attempt", str(attempt))] if intent is Intent.WRITE_ONCE else []
             # A write that is cut short would become unknown.
             seconds = self.timeout if intent is Intent.WRITE else min(_ATTEMPT_SECONDS, self.timeout)
-            answer = await self._attempt(address, method, data, seconds, once)
+            answer = await self._attempt(address, method, data, seconds, [*once, *trace])
             if isinstance(answer, bytes):
                 return response.FromString(answer)
             is_in_doubt |= intent is not Intent.READ and answer.may_have_happened

@@ -83,6 +83,8 @@ class TableInfo:
     time_to_live: str | None
     indexes: list[str]
     partitions: int
+    # Whether its changes name their writer.
+    record_writers: bool = False
 
     @classmethod
     def of(cls, table: tables.TableDescription) -> "TableInfo":
@@ -100,6 +102,7 @@ class TableInfo:
             time_to_live=table.time_to_live.attribute_name if table.time_to_live.enabled else None,
             indexes=[it.index.index_name for it in table.indexes],
             partitions=len(table.partitions),
+            record_writers=table.record_writers,
         )
 
 
@@ -132,6 +135,20 @@ def key_of_cursor(cursor: str) -> items.Item:
 
 
 @dataclass(frozen=True)
+class Writer:
+    """Who made a change."""
+
+    # The name of the access key, or its id if it has no name. Other writers are in parentheses, such as "(expiry)".
+    name: str
+    # The W3C traceparent of the request, if it had a valid one.
+    traceparent: str | None = None
+
+    @classmethod
+    def of(cls, writer: streams.Writer) -> "Writer":
+        return cls(writer.name, writer.traceparent or None)
+
+
+@dataclass(frozen=True)
 class Change:
     # "INSERT", "MODIFY" or "REMOVE".
     event: str
@@ -146,6 +163,8 @@ class Change:
     transaction_id: str | None
     # When it counts: the same for all changes of a transaction. Resolved times refer to this.
     committed: datetime
+    # None unless the table recorded writers at the time.
+    writer: Writer | None = None
 
     @classmethod
     def of(cls, record: streams.Record) -> "Change":
@@ -160,4 +179,5 @@ class Change:
             committed=time_of(record.committed_ms or record.created_ms),
             is_expiry=record.is_expiry,
             transaction_id=record.transaction.id or None,
+            writer=Writer.of(record.writer) if record.HasField("writer") else None,
         )

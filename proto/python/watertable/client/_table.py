@@ -46,7 +46,10 @@ def _chunks(values: Iterable[T], size: int) -> Iterator[list[T]]:
 class Table:
     """Expressions are DynamoDB's, with `values` for ":name" and `names` for "#name".
 
-    Reads are consistent by default."""
+    Reads are consistent by default.
+
+    A write may carry a W3C `traceparent`, which a table that records writers keeps in `Change.writer`. An invalid one
+    is ignored, as the standard asks."""
 
     def __init__(self, nodes: Nodes, name: str) -> None:
         self._nodes, self.name = nodes, name
@@ -80,6 +83,10 @@ class Table:
         """Lets items expire at the time in this attribute, in seconds since 1970. None turns that off."""
         await self._change(time_to_live={"enabled": attribute is not None, "attribute_name": attribute})
 
+    async def set_record_writers(self, enabled: bool) -> None:
+        """Whether later changes name their writer."""
+        await self._change(record_writers=enabled)
+
     async def create_index(self, index: Index) -> None:
         """The index can be read once the table's items are copied."""
         request = tables.CreateIndexRequest(table_name=self.name, index=index.message())
@@ -89,17 +96,27 @@ class Table:
         request = tables.DeleteIndexRequest(table_name=self.name, index_name=name)
         await self._nodes.call("Tables/DeleteIndex", request, tables.DeleteIndexResponse, Intent.WRITE)
 
-    async def _write(self, method: str, request: Any, response: Any, key: Attributes) -> Item | None:
-        answer = await self._nodes.call(f"Items/{method}", request, response, Intent.WRITE_ONCE, (self.name, key))
+    async def _write(
+        self, method: str, request: Any, response: Any, key: Attributes, traceparent: str | None
+    ) -> Item | None:
+        answer = await self._nodes.call(
+            f"Items/{method}", request, response, Intent.WRITE_ONCE, (self.name, key), traceparent=traceparent
+        )
         return optional_item(answer, "attributes")
 
     async def put(
-        self, item: Attributes, *, condition: str | None = None, values: Attributes | None = None, names: Names = None
+        self,
+        item: Attributes,
+        *,
+        condition: str | None = None,
+        values: Attributes | None = None,
+        names: Names = None,
+        traceparent: str | None = None,
     ) -> None:
         request = items.PutItemRequest(
             table_name=self.name, item=encode(dict(item)), condition_expression=condition, **placeholders(values, names)
         )
-        await self._write("PutItem", request, items.PutItemResponse, item)
+        await self._write("PutItem", request, items.PutItemResponse, item, traceparent)
 
     async def update(
         self,
@@ -109,6 +126,7 @@ class Table:
         condition: str | None = None,
         values: Attributes | None = None,
         names: Names = None,
+        traceparent: str | None = None,
     ) -> Item:
         """Returns the item as it is then."""
         request = items.UpdateItemRequest(
@@ -119,10 +137,16 @@ class Table:
             return_values=items.RETURN_VALUES_ALL_NEW,
             **placeholders(values, names),
         )
-        return await self._write("UpdateItem", request, items.UpdateItemResponse, key) or {}
+        return await self._write("UpdateItem", request, items.UpdateItemResponse, key, traceparent) or {}
 
     async def delete(
-        self, key: Attributes, *, condition: str | None = None, values: Attributes | None = None, names: Names = None
+        self,
+        key: Attributes,
+        *,
+        condition: str | None = None,
+        values: Attributes | None = None,
+        names: Names = None,
+        traceparent: str | None = None,
     ) -> Item | None:
         """Returns the item that was there."""
         request = items.DeleteItemRequest(
@@ -132,7 +156,7 @@ class Table:
             return_values=items.RETURN_VALUES_ALL_OLD,
             **placeholders(values, names),
         )
-        return await self._write("DeleteItem", request, items.DeleteItemResponse, key)
+        return await self._write("DeleteItem", request, items.DeleteItemResponse, key, traceparent)
 
     async def get(
         self, key: Attributes, *, projection: str | None = None, names: Names = None, consistent: bool = True
@@ -268,7 +292,9 @@ class Table:
         )
         return Page.of(await self._nodes.call("Items/Scan", request, items.ScanResponse, Intent.READ))
 
-    async def batch_write(self, *, put: Iterable[Attributes] = (), delete: Iterable[Attributes] = ()) -> None:
+    async def batch_write(
+        self, *, put: Iterable[Attributes] = (), delete: Iterable[Attributes] = (), traceparent: str | None = None
+    ) -> None:
         """Writes any number of different items. It is no transaction: Unknown says that some may be written."""
         puts = (items.WriteRequest(table_name=self.name, put=encode(dict(item))) for item in put)
         deletes = (items.WriteRequest(table_name=self.name, delete=encode(dict(key))) for key in delete)
@@ -278,7 +304,9 @@ class Table:
                 deadline = time.monotonic() + self._nodes.timeout
                 for attempt in itertools.count(1):
                     request, response = items.BatchWriteItemRequest(requests=writes), items.BatchWriteItemResponse
-                    answer = await self._nodes.call("Items/BatchWriteItem", request, response, Intent.WRITE_ONCE)
+                    answer = await self._nodes.call(
+                        "Items/BatchWriteItem", request, response, Intent.WRITE_ONCE, traceparent=traceparent
+                    )
                     has_written |= len(answer.unprocessed) < len(writes)
                     if not (writes := list(answer.unprocessed)):
                         break

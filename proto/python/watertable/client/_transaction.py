@@ -15,9 +15,12 @@ from ._retry import Intent
 
 
 class Transaction:
-    """Up to 100 writes and acknowledgements, of which `Client.commit` does all or none. Each method returns it."""
+    """Up to 100 writes and acknowledgements, of which `Client.commit` does all or none. Each method returns it.
 
-    def __init__(self) -> None:
+    `traceparent`: the W3C traceparent of its writes, as for `Table.put`."""
+
+    def __init__(self, *, traceparent: str | None = None) -> None:
+        self._traceparent = traceparent
         self._request = transactions.TransactWriteItemsRequest()
         self._batches: list[Batch] = []
 
@@ -77,11 +80,13 @@ class Transaction:
         return self
 
 
-async def _run(nodes: Nodes, method: str, request: Any, response: Any, intent: Intent) -> Any:
+async def _run(
+    nodes: Nodes, method: str, request: Any, response: Any, intent: Intent, traceparent: str | None = None
+) -> Any:
     """Repeats a transaction that has only met others."""
     deadline = time.monotonic() + nodes.timeout
     for attempt in itertools.count(1):
-        answer = await nodes.call(method, request, response, intent)
+        answer = await nodes.call(method, request, response, intent, traceparent=traceparent)
         reasons = answer.cancellation_reasons
         if not reasons:
             return answer
@@ -98,7 +103,9 @@ async def commit(nodes: Nodes, transaction: Transaction) -> None:
     request, response = transaction._request, transactions.TransactWriteItemsResponse
     try:
         if request.writes or request.acknowledgements:
-            await _run(nodes, "Transactions/TransactWriteItems", request, response, Intent.WRITE_ONCE)
+            await _run(
+                nodes, "Transactions/TransactWriteItems", request, response, Intent.WRITE_ONCE, transaction._traceparent
+            )
     except errors.Cancelled as error:
         tokens = [batch for batch in transaction._batches if batch._token]
         for batch, code in zip(tokens, error.codes[len(request.writes) :], strict=False):
@@ -111,7 +118,7 @@ async def commit(nodes: Nodes, transaction: Transaction) -> None:
 
 async def commit_acknowledging(nodes: Nodes, transaction: Transaction, batch: Batch) -> None:
     """Commits a handler's transaction together with its batch. The handler's object stays as it is."""
-    whole = Transaction()
+    whole = Transaction(traceparent=transaction._traceparent)
     whole._request.CopyFrom(transaction._request)
     whole._batches = list(transaction._batches)
     await commit(nodes, whole if batch in whole._batches else whole.acknowledge(batch))

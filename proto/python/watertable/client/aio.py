@@ -7,7 +7,7 @@ from datetime import timedelta
 import grpc
 
 from ..v1 import tables_pb2 as tables
-from . import _transaction, _transport
+from . import _transaction, _transport, errors
 from ._changes import Changes
 from ._consumer import Batch, Consumer
 from ._nodes import Nodes
@@ -58,8 +58,11 @@ class Client:
         indexes: Sequence[Index] = (),
         partitions: int = 0,
         retention: timedelta = timedelta(),
+        record_writers: bool = False,
     ) -> Table:
-        """Its keys are written as "id:S". Returns when it can be used."""
+        """Its keys are written as "id:S". Returns when it can be used.
+
+        `record_writers`: whether its changes name their writer."""
         request = tables.CreateTableRequest(
             table_name=name,
             key_schema=tables.KeySchema(
@@ -69,8 +72,12 @@ class Client:
             indexes=[index.message() for index in indexes],
             partitions=partitions,
             retention_ms=retention // timedelta(milliseconds=1),
+            record_writers=record_writers,
         )
-        await self._nodes.call("Tables/CreateTable", request, tables.CreateTableResponse, Intent.WRITE)
+        answer = await self._nodes.call("Tables/CreateTable", request, tables.CreateTableResponse, Intent.WRITE)
+        # An older node ignores the field.
+        if record_writers and not answer.table.record_writers:
+            raise errors.Unknown(f"table {name} is created, but records no writers: that needs Watertable 0.5 or later")
         table = self.table(name)
         await table._await_active()
         return table
