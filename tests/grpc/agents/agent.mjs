@@ -75,6 +75,17 @@ async function resolved(table) {
     return [followed.map(Number), consumed.map(Number)];
 }
 
+/** See test_writers.py. */
+async function writers(table, count) {
+    const followed = [];
+    for await (const change of await table.changes()) {
+        if (followed.push(change) === count) break;
+    }
+    const consumed = [];
+    await table.process("writers", (batch) => void consumed.push(...batch.changes), { untilIdle: true });
+    return [followed, consumed].map((read) => read.map(({ writer }) => writer && [writer.name, writer.traceparent]));
+}
+
 const numbersIn = (batch) => batch.changes.map((change) => change.new.n);
 
 /** See test_process.py. */
@@ -90,7 +101,8 @@ async function processAll(table, call) {
         if (numbers.includes(call.stop_at)) stop.abort();
         if (numbers.includes(call.poison) && batch.attempt <= call.failures) throw poison;
         if (!call.transactions) return undefined;
-        return new Transaction().update(call.totals, { id: "total" }, "ADD n :n", { values: { ":n": numbers.length } });
+        const transaction = new Transaction({ traceparent: call.traceparent });
+        return transaction.update(call.totals, { id: "total" }, "ADD n :n", { values: { ":n": numbers.length } });
     }
     const { workers, credit, transactions, until_idle: untilIdle, skip_gaps: skipGaps } = call;
     const options = { workers, credit, transactions, untilIdle, skipGaps, signal: stop.signal };
@@ -142,11 +154,12 @@ const [accessKey, ca, addresses, seconds] = process.argv.slice(2);
 const client = new Client(addresses, { accessKey, ca: ca && readFileSync(ca), timeoutMillis: seconds * 1000 });
 
 async function answer(call) {
-    const { table: name, key, expression, page_size: pageSize } = call;
+    const { table: name, key, expression, page_size: pageSize, record_writers: recordWriters, traceparent } = call;
     const table = client.table(name);
-    const options = { condition: call.condition, values: natives(call.values) };
+    const options = { condition: call.condition, values: natives(call.values), traceparent };
     const calls = {
-        create: async () => void (await client.createTable(name, { ...call, stream: call.stream && "NEW_IMAGE" })),
+        create: async () =>
+            void (await client.createTable(name, { ...call, recordWriters, stream: call.stream && "NEW_IMAGE" })),
         page: () => page(table, call),
         process: () => processAll(table, call),
         own_loop: () => ownLoop(table, call),
@@ -155,16 +168,22 @@ async function answer(call) {
         describe: () => table.describe().then(({ partitions, stream }) => ({ partitions, stream: Boolean(stream) })),
         drop: () => client.deleteTable(name),
         stream_off: () => table.setStream(null),
+        set_record_writers: () => table.setRecordWriters(recordWriters),
+        records_writers: () => table.describe().then((info) => info.recordWriters),
+        writers: () => writers(table, call.count),
         put: () => table.put(natives(call.item), options),
         get: () => table.get(natives(key)).then(shown),
         update: () => table.update(natives(key), expression, options).then(shown),
         delete: () => table.delete(natives(key), options).then(shown),
         query: () => all(table.query(expression, { values: options.values, descending: true, pageSize })),
         scan: () => all(table.scan({ pageSize })),
-        batch_write: () => table.batchWrite({ put: call.put.map(natives), delete: call.delete.map(natives) }),
+        batch_write: () =>
+            table.batchWrite({ put: call.put.map(natives), delete: call.delete.map(natives) }, { traceparent }),
         batch_get: () => table.batchGet(call.keys.map(natives)).then(all),
         commit: () =>
-            client.commit(call.put.reduce((it, item) => it.put(name, natives(item), options), new Transaction())),
+            client.commit(
+                call.put.reduce((it, item) => it.put(name, natives(item), options), new Transaction({ traceparent })),
+            ),
         transact_get: () => client.transactGet(call.keys.map((it) => [name, natives(it)])).then(all),
     };
     return calls[call.call]?.() ?? read(table, call);

@@ -1,6 +1,7 @@
 // The calls that concern no single table.
 
 import { type ListTablesResponse, TablesDefinition } from "../watertable/v1/tables.js";
+import { Unknown } from "./errors.js";
 import { type ClientOptions, Nodes } from "./nodes.js";
 import { type Index, indexMessage, keyAttribute, streamSpecification, type View } from "./records.js";
 import { Table } from "./table.js";
@@ -17,6 +18,8 @@ export interface NewTable {
     indexes?: Index[];
     partitions?: number;
     retentionMillis?: number;
+    /** Whether its changes name their writer. */
+    recordWriters?: boolean;
 }
 
 /** A cluster. A call is repeated until its timeout, and a write counts once. */
@@ -42,7 +45,7 @@ export class Client {
     /** Returns when it can be used. */
     async createTable<T = Item>(
         tableName: string,
-        { key, sort, stream, indexes, partitions, retentionMillis = 0 }: NewTable,
+        { key, sort, stream, indexes, partitions, retentionMillis = 0, recordWriters }: NewTable,
     ): Promise<Table<T>> {
         const request = {
             tableName,
@@ -51,8 +54,15 @@ export class Client {
             indexes: indexes?.map(indexMessage),
             partitions,
             retentionMs: BigInt(retentionMillis),
+            recordWriters,
         };
-        await this.#nodes.call("Tables", tables.createTable, request, "write");
+        const created = await this.#nodes.call("Tables", tables.createTable, request, "write");
+        // An older node ignores the field.
+        if (recordWriters && !created.table?.recordWriters) {
+            throw new Unknown(
+                `table ${tableName} is created, but records no writers: that needs Watertable 0.5 or later`,
+            );
+        }
         const table = this.table<T>(tableName);
         await table.awaitActive();
         return table;

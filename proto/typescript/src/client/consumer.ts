@@ -55,7 +55,7 @@ class PulledCall {
 export class Batch<T = Item> {
     readonly changes: Change<T>[];
     readonly copied: T[];
-    /** Whether changes before it were missed. Only with `skipGaps`. */
+    /** Whether changes before it were missed, or lost in a recovery. Only with `skipGaps`. */
     readonly hasGap: boolean;
     /** Where the consumer is after it. Only with `positions`. */
     readonly position: string | undefined;

@@ -26,7 +26,10 @@ export class NotFound extends Rejected {}
 /** The item does not meet the condition of a write. */
 export class ConditionFailed extends Rejected {}
 
-/** A reader has missed changes: they were trimmed, or the stream was off. */
+/**
+ * A reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the cluster has lost
+ * changes that the reader had got, and with them its position.
+ */
 export class Gap extends Rejected {}
 
 /** A transaction has done nothing. */

@@ -18,7 +18,7 @@ export type { ConsumerOptions } from "./member.js";
 export type { ClientOptions } from "./nodes.js";
 export type { Page, PageRequest } from "./pages.js";
 export type { Decision, Handler, ProcessOptions } from "./process.js";
-export type { Change, Expressions, Index, TableInfo, View } from "./records.js";
+export type { Change, Expressions, Index, TableInfo, Traced, View, Writer } from "./records.js";
 export type { QueryOptions, ReadOptions, ScanOptions, Table, WriteOptions } from "./table.js";
 export { Transaction } from "./transaction.js";
 export { Decimal, type Item, type Value } from "./values.js";

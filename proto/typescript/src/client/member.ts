@@ -123,7 +123,8 @@ export class Member {
 
     gapError(batch: ConsumedBatch): Gap | undefined {
         if (!batch.gap || this.#skipsGaps) return undefined;
-        return new Gap(`consumer ${this.open.name} has missed changes; skipGaps goes on`);
+        const what = "has missed changes, or a recovery has lost changes that it may have got";
+        return new Gap(`consumer ${this.open.name} ${what}; skipGaps goes on`);
     }
 
     /** Leaves at once. The next read joins again. */

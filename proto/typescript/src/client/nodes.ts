@@ -9,6 +9,7 @@ import type { Item } from "../watertable/v1/items.js";
 import { DescribeTableRequest, DescribeTableResponse } from "../watertable/v1/tables.js";
 import { Addresses } from "./addresses.js";
 import { Unknown } from "./errors.js";
+import type { Traced } from "./records.js";
 import { Failure, type Intent, pauseMillis } from "./retry.js";
 import { Routes } from "./routing.js";
 
@@ -35,7 +36,7 @@ export interface Method<Request, Partial, Response> {
 }
 
 /** What a call may have besides its request. */
-export interface CallOptions {
+export interface CallOptions extends Traced {
     /** The table and the key whose leader should get the call. */
     item?: [string, Item];
     signal?: AbortSignal;
@@ -43,6 +44,8 @@ export interface CallOptions {
 
 const NODES_HEADER = "watertable-nodes";
 const HEALTH_CHECK = "/grpc.health.v1.Health/Check";
+/** A traceparent often comes from a stranger's request. gRPC would fail the write for other characters, or a huge value. */
+const SENDABLE_TRACEPARENT = /^[!-~]{1,512}$/;
 const ATTEMPT_MILLIS = 5000;
 /** A node remembers an idempotency key for three minutes. */
 const TIMEOUT_MILLIS_MAX = 150_000;
@@ -78,6 +81,11 @@ function signature(accessKey: string, address: string, path: string, date: strin
     let digest: Buffer = Buffer.from(`AWS4${secret}`);
     for (const text of [...scope.split("/"), last]) digest = createHmac("sha256", digest).update(text).digest();
     return `AWS4-HMAC-SHA256 Credential=${id}/${scope}, SignedHeaders=host;x-amz-date, Signature=${digest.toString("hex")}`;
+}
+
+function traceMetadata(traceparent: string | undefined): [string, string][] {
+    const isSendable = typeof traceparent === "string" && SENDABLE_TRACEPARENT.test(traceparent);
+    return isSendable ? [["traceparent", traceparent]] : [];
 }
 
 function abortError(signal: AbortSignal, isInDoubt: boolean): unknown {
@@ -302,13 +310,14 @@ export class Nodes {
         method: Method<Request, Partial, Response>,
         request: NoInfer<Partial>,
         intent: Intent,
-        { item, signal }: CallOptions = {},
+        { item, signal, traceparent }: CallOptions = {},
     ): Promise<Response> {
         const path = `/watertable.v1.${service}/${method.name}`;
         const bytes = serialize(method.requestType, request);
         const deadline = performance.now() + this.timeoutMillis;
         // A write that is cut short would become unknown.
         const millis = intent === "write" ? this.timeoutMillis : Math.min(ATTEMPT_MILLIS, this.timeoutMillis);
+        const trace = traceMetadata(traceparent);
         let key = intent === "once" ? randomUUID() : "";
         let isInDoubt = false;
         for (let attempt = 1; ; attempt++) {
@@ -320,7 +329,7 @@ export class Nodes {
                       ["attempt", String(attempt)],
                   ]
                 : [];
-            const answer = await this.#attempt(address, path, bytes, millis, once, signal);
+            const answer = await this.#attempt(address, path, bytes, millis, [...once, ...trace], signal);
             if (!(answer instanceof Failure)) return method.responseType.decode(answer);
             isInDoubt ||= intent !== "read" && answer.mayHaveHappened;
             if (signal?.aborted) throw abortError(signal, isInDoubt);

@@ -14,6 +14,14 @@ export interface Expressions {
     names?: Record<string, string>;
 }
 
+export interface Traced {
+    /**
+     * The W3C traceparent of a write. A table that records writers keeps it in `Change.writer`. An invalid one is
+     * ignored, as the standard asks.
+     */
+    traceparent?: string;
+}
+
 export interface Index {
     name: string;
     /** Such as "city:S". */
@@ -35,6 +43,16 @@ export interface TableInfo {
     timeToLive?: string;
     indexes: string[];
     partitions: number;
+    /** Whether its changes name their writer. */
+    recordWriters?: boolean;
+}
+
+/** Who made a change. */
+export interface Writer {
+    /** The name of the access key, or its id if it has no name. Other writers are in parentheses, such as "(expiry)". */
+    name: string;
+    /** The W3C traceparent of the request, if it had a valid one. */
+    traceparent?: string;
 }
 
 export interface Change<T = Item> {
@@ -50,6 +68,8 @@ export interface Change<T = Item> {
     committed: Date;
     isExpiry: boolean;
     transactionId?: string;
+    /** Absent unless the table recorded writers at the time. */
+    writer?: Writer;
 }
 
 interface ExpressionMembers {
@@ -103,6 +123,7 @@ export function tableInfo(table: tables.TableDescription = tables.TableDescripti
         timeToLive: table.timeToLive?.enabled ? table.timeToLive.attributeName : undefined,
         indexes: table.indexes.map((it) => it.index?.indexName ?? ""),
         partitions: table.partitions.length,
+        recordWriters: table.recordWriters,
     };
 }
 
@@ -118,5 +139,6 @@ export function changeOf<T>(record: ChangeMessage): Change<T> {
         committed: new Date(Number(record.committedMs || record.createdMs)),
         isExpiry: record.isExpiry,
         transactionId: record.transaction?.id,
+        writer: record.writer,
     };
 }

@@ -24,6 +24,7 @@ import {
     indexMessage,
     streamSpecification,
     type TableInfo,
+    type Traced,
     tableInfo,
     type View,
 } from "./records.js";
@@ -32,7 +33,7 @@ import { type Attributes, decode, encode, type Input, type Item, type Key } from
 const [items, tables] = [ItemsDefinition.methods, TablesDefinition.methods];
 const [WRITES_MAX, READS_MAX] = [25, 100];
 
-export interface WriteOptions extends Expressions {
+export interface WriteOptions extends Expressions, Traced {
     /** Cancels the call. It then throws the signal's reason, or `Unknown` if the write may have happened. */
     signal?: AbortSignal;
 }
@@ -125,6 +126,11 @@ export class Table<T = Item> {
         await this.#change({ timeToLive: { enabled: attribute !== null, attributeName: attribute ?? "" } });
     }
 
+    /** Whether later changes name their writer. */
+    async setRecordWriters(enabled: boolean): Promise<void> {
+        await this.#change({ recordWriters: enabled });
+    }
+
     /** The index can be read once the table's items are copied. */
     async createIndex(index: Index): Promise<void> {
         await this.#nodes.call(
@@ -168,8 +174,8 @@ export class Table<T = Item> {
         return attributes && (decode(attributes) as T);
     }
 
-    #routed(key: Message, { signal }: { signal?: AbortSignal }): CallOptions {
-        return { item: [this.name, key], signal };
+    #routed(key: Message, { signal, traceparent }: Omit<CallOptions, "item">): CallOptions {
+        return { item: [this.name, key], signal, traceparent };
     }
 
     #reading({
@@ -238,7 +244,10 @@ export class Table<T = Item> {
     }
 
     /** Writes any number of different items. It is no transaction: Unknown says that some may be written. */
-    async batchWrite(batch: { put?: Iterable<Input<T>>; delete?: Iterable<KeyInput<T>> }): Promise<void> {
+    async batchWrite(
+        batch: { put?: Iterable<Input<T>>; delete?: Iterable<KeyInput<T>> },
+        { traceparent }: Traced = {},
+    ): Promise<void> {
         if (Symbol.iterator in batch) throw new TypeError("give { put: items } or { delete: keys }");
         function* all(tableName: string): Generator<WriteRequest> {
             for (const item of batch.put ?? []) yield { tableName, put: encode(item) };
@@ -248,7 +257,13 @@ export class Table<T = Item> {
         try {
             for (let requests of chunks(all(this.name), WRITES_MAX)) {
                 await this.#nodes.repeat(async () => {
-                    const { unprocessed } = await this.#nodes.call("Items", items.batchWriteItem, { requests }, "once");
+                    const { unprocessed } = await this.#nodes.call(
+                        "Items",
+                        items.batchWriteItem,
+                        { requests },
+                        "once",
+                        { traceparent },
+                    );
                     hasWritten ||= unprocessed.length < requests.length;
                     requests = unprocessed;
                     return requests.length > 0 ? new Unavailable("writes stay unprocessed") : undefined;

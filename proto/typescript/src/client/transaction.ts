@@ -4,7 +4,7 @@ import { type CancellationReason, TransactionsDefinition, TransactWrite } from "
 import type { Batch } from "./consumer.js";
 import { Cancelled, Unavailable } from "./errors.js";
 import type { Nodes } from "./nodes.js";
-import { type Expressions, expressions } from "./records.js";
+import { type Expressions, expressions, type Traced } from "./records.js";
 import { type Attributes, decode, encode, type Item } from "./values.js";
 
 const { transactWriteItems, transactGetItems } = TransactionsDefinition.methods;
@@ -15,6 +15,12 @@ export class Transaction {
     readonly writes: TransactWrite[] = [];
     /** @internal */
     readonly batches: Pick<Batch, "token" | "settle">[] = [];
+    /** @internal */
+    readonly traceparent: string | undefined;
+
+    constructor({ traceparent }: Traced = {}) {
+        this.traceparent = traceparent;
+    }
 
     #add(tableName: string, options: Expressions, action: Partial<TransactWrite>): this {
         this.writes.push(TransactWrite.create({ tableName, ...expressions(options), ...action }));
@@ -61,18 +67,20 @@ function conflictOf(reasons: CancellationReason[]): Unavailable | undefined {
 
 /** Commits a handler's transaction together with its batch. The handler's object stays as it is. */
 export function commitAcknowledging<T>(nodes: Nodes, transaction: Transaction, batch: Batch<T>): Promise<void> {
-    const whole = new Transaction();
+    const whole = new Transaction({ traceparent: transaction.traceparent });
     whole.writes.push(...transaction.writes);
     whole.batches.push(...transaction.batches.filter((other) => other !== batch));
     return commit(nodes, whole.acknowledge(batch));
 }
 
 export async function commit(nodes: Nodes, transaction: Transaction): Promise<void> {
-    const { writes, batches } = transaction;
+    const { writes, batches, traceparent } = transaction;
     const request = { writes, acknowledgements: batches.flatMap((batch) => batch.token ?? []) };
     if (writes.length + request.acknowledgements.length > 0) {
         await nodes.repeat(async () => {
-            const { cancellationReasons } = await nodes.call("Transactions", transactWriteItems, request, "once");
+            const { cancellationReasons } = await nodes.call("Transactions", transactWriteItems, request, "once", {
+                traceparent,
+            });
             for (const [at, batch] of batches.filter((it) => it.token).entries()) {
                 if (cancellationReasons[writes.length + at]?.code === "AcknowledgementRefused") batch.settle(true);
             }
