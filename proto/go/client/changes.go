@@ -24,6 +24,13 @@ type Change struct {
 	Committed      time.Time // when it counts: the same for all changes of a transaction. Resolved times refer to this
 	IsExpiry       bool
 	TransactionID  string
+	Writer         Writer // empty unless the table recorded writers at the time
+}
+
+// Writer says who made a change.
+type Writer struct {
+	Name        string // that of the access key, or its id if it has none. Other writers are in parentheses, such as "(expiry)"
+	Traceparent string // the W3C traceparent of the request; empty: it had no valid one
 }
 
 func changeOf(record *v1.Record) Change {
@@ -36,6 +43,7 @@ func changeOf(record *v1.Record) Change {
 		Event:     strings.TrimPrefix(record.EventName.String(), "EVENT_NAME_"), ID: record.EventId, SequenceNumber: record.SequenceNumber,
 		Key: decode(record.Keys), New: decode(record.NewImage), Old: decode(record.OldImage),
 		Time: time.UnixMilli(int64(record.CreatedMs)), IsExpiry: record.IsExpiry, TransactionID: record.Transaction.GetId(),
+		Writer: Writer{Name: record.Writer.GetName(), Traceparent: record.Writer.GetTraceparent()},
 	}
 }
 

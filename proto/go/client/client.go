@@ -62,12 +62,13 @@ func (c *Client) Table(name string) *Table { return &Table{c.nodes, name} }
 
 // NewTable describes a table that is to be made.
 type NewTable struct {
-	Key        string // such as "id:S"
-	Sort       string // likewise; empty: none
-	Stream     View   // empty: none
-	Indexes    []Index
-	Partitions int           // 0: the node's default
-	Retention  time.Duration // 0: 24 hours
+	Key           string // such as "id:S"
+	Sort          string // likewise; empty: none
+	Stream        View   // empty: none
+	Indexes       []Index
+	Partitions    int           // 0: the node's default
+	Retention     time.Duration // 0: 24 hours
+	RecordWriters bool          // whether its changes name their writer
 }
 
 // CreateTable returns when the table can be used.
@@ -75,14 +76,20 @@ func (c *Client) CreateTable(ctx context.Context, name string, new NewTable) (*T
 	request := &v1.CreateTableRequest{
 		TableName: name, KeySchema: &v1.KeySchema{PartitionKey: keyAttribute(new.Key), SortKey: keyAttribute(new.Sort)},
 		Indexes: each(new.Indexes, Index.message), Partitions: uint32(new.Partitions), RetentionMs: uint64(new.Retention.Milliseconds()),
+		RecordWriters: new.RecordWriters,
 	}
 	if new.Stream != "" {
 		request.Stream = new.Stream.message()
 	}
-	if err := c.nodes.call(ctx, "Tables/CreateTable", request, &v1.CreateTableResponse{}, write, nil); err != nil {
+	created := &v1.CreateTableResponse{}
+	if err := c.nodes.call(ctx, "Tables/CreateTable", request, created, write, nil); err != nil {
 		return nil, err
 	}
 	table := c.Table(name)
+	// An older node ignores the field.
+	if new.RecordWriters && !created.Table.GetRecordWriters() {
+		return table, &Error{Kind: ErrUnknown, Message: "table " + name + " is created, but records no writers: that needs Watertable 0.5 or later"}
+	}
 	return table, table.awaitActive(ctx)
 }
 

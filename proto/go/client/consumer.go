@@ -26,7 +26,7 @@ type Consume struct {
 type Batch struct {
 	Changes  []Change
 	Copied   []Item
-	HasGap   bool      // whether changes before it were missed
+	HasGap   bool      // whether changes before it were missed, or lost in a recovery
 	Position string    // where the consumer is after it
 	Resolved time.Time // each change that is Committed up to it has been handed out here, or is acknowledged
 	ShardID  string    // empty for a resolved time

@@ -18,7 +18,8 @@ var (
 	ErrNotFound = fmt.Errorf("%w: not found", ErrRejected)
 	// ErrConditionFailed says that the item does not meet the condition of a write.
 	ErrConditionFailed = fmt.Errorf("%w: the condition has failed", ErrRejected)
-	// ErrGap says that a reader has missed changes: they were trimmed, or the stream was off.
+	// ErrGap says that a reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the
+	// cluster has lost changes that the reader had got, and with them its position.
 	ErrGap = fmt.Errorf("%w: changes were missed", ErrRejected)
 	// ErrCancelled says that a transaction has done nothing.
 	ErrCancelled = fmt.Errorf("%w: the transaction is cancelled", ErrRejected)

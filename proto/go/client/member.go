@@ -100,7 +100,7 @@ func (m *member) gapError(batch *v1.ConsumedBatch) error {
 	if !batch.GetGap() || m.skipsGaps {
 		return nil
 	}
-	return &Error{Kind: ErrGap, Message: "by consumer " + m.open.Name + "; SkipGaps goes on"}
+	return &Error{Kind: ErrGap, Message: "by consumer " + m.open.Name + ", or lost in a recovery; SkipGaps goes on"}
 }
 
 // close leaves, once the node has the acknowledgements.

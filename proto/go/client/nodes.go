@@ -244,6 +244,9 @@ func (n *nodes) call(ctx context.Context, method string, request, response any, 
 	if how != write && attemptMax < limit {
 		limit = attemptMax
 	}
+	if how == writeOnce {
+		ctx = withTraceHeader(ctx)
+	}
 	key, isInDoubt := "", false
 	for attempt := 1; ; attempt++ {
 		address, own := n.choose(ctx), ctx

@@ -81,6 +81,7 @@ type TableInfo struct {
 	StreamArn, TimeToLive   string
 	Indexes                 []string
 	Partitions              int
+	RecordWriters           bool // whether its changes name their writer
 }
 
 // Describe describes the table.
@@ -94,7 +95,8 @@ func (t *Table) Describe(ctx context.Context) (TableInfo, error) {
 		Name: table.GetTableName(), Status: strings.TrimPrefix(table.GetStatus().String(), "TABLE_STATUS_"),
 		Key: keyText(table.GetKeySchema().GetPartitionKey()), Sort: keyText(table.GetKeySchema().GetSortKey()),
 		StreamArn: table.GetLatestStreamArn(), TimeToLive: table.GetTimeToLive().GetAttributeName(), Partitions: len(table.GetPartitions()),
-		Indexes: each(table.GetIndexes(), func(it *v1.IndexDescription) string { return it.GetIndex().GetIndexName() }),
+		Indexes:       each(table.GetIndexes(), func(it *v1.IndexDescription) string { return it.GetIndex().GetIndexName() }),
+		RecordWriters: table.GetRecordWriters(),
 	}
 	if table.GetStream().GetEnabled() {
 		info.Stream = View(strings.TrimPrefix(table.Stream.ViewType.String(), "STREAM_VIEW_TYPE_"))
@@ -130,6 +132,11 @@ func (t *Table) SetStream(ctx context.Context, view View) error {
 // SetTimeToLive lets items expire at the time in this attribute, in seconds since 1970. "" turns that off.
 func (t *Table) SetTimeToLive(ctx context.Context, attribute string) error {
 	return t.change(ctx, &v1.UpdateTableRequest{TimeToLive: &v1.TimeToLiveSpecification{Enabled: attribute != "", AttributeName: attribute}})
+}
+
+// SetRecordWriters says whether later changes name their writer.
+func (t *Table) SetRecordWriters(ctx context.Context, enabled bool) error {
+	return t.change(ctx, &v1.UpdateTableRequest{RecordWriters: &enabled})
 }
 
 // CreateIndex adds an index, which can be read once the table's items are copied.

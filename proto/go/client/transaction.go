@@ -9,9 +9,10 @@ import (
 
 // Transaction has up to 100 writes and acknowledgements, of which Client.Commit does all or none. The zero value is empty.
 type Transaction struct {
-	encoder encoder
-	writes  []*v1.TransactWrite
-	batches []*Batch
+	encoder     encoder
+	writes      []*v1.TransactWrite
+	batches     []*Batch
+	traceparent string // empty: that of the context
 }
 
 func (t *Transaction) add(table string, write *v1.TransactWrite, with With) *Transaction {
@@ -53,7 +54,7 @@ func (t *Transaction) Acknowledge(batch *Batch) *Transaction {
 
 // acknowledging returns a copy that also acknowledges the batch.
 func (t *Transaction) acknowledging(batch *Batch) *Transaction {
-	whole := &Transaction{encoder: t.encoder, writes: t.writes}
+	whole := &Transaction{encoder: t.encoder, writes: t.writes, traceparent: t.traceparent}
 	for _, other := range t.batches {
 		if other != batch {
 			whole.batches = append(whole.batches, other)
@@ -86,6 +87,9 @@ func outcomeOf(reasons []*v1.CancellationReason) (isConflict bool, err error) {
 
 // Commit returns ErrCancelled if a condition fails, and ErrDuplicate if an acknowledgement is refused.
 func (c *Client) Commit(ctx context.Context, t *Transaction) error {
+	if t.traceparent != "" {
+		ctx = WithTraceparent(ctx, t.traceparent)
+	}
 	request, err := &v1.TransactWriteItemsRequest{Writes: t.writes}, t.encoder.err
 	var named []*Batch
 	for _, batch := range t.batches {

@@ -53,6 +53,9 @@ type call struct {
 	OnError                                   string `json:"on_error"`
 	UntilIdle                                 bool   `json:"until_idle"`
 	SkipGaps                                  bool   `json:"skip_gaps"`
+
+	Traceparent   string
+	RecordWriters bool `json:"record_writers"`
 }
 
 func each[T, U any](values []T, convert func(T) U) []U {
@@ -224,6 +227,34 @@ func consume(ctx context.Context, table *client.Table, start client.Start, c cal
 	return items, position, nil
 }
 
+// writers is described in test_writers.py.
+func writers(ctx context.Context, table *client.Table, count int) (any, error) {
+	changes, err := table.Changes(ctx, client.Oldest)
+	if err != nil {
+		return nil, err
+	}
+	defer changes.Close()
+	var followed, consumed []client.Change
+	for len(followed) < count {
+		followed = append(followed, must(changes.Next()))
+	}
+	err = table.Process(ctx, "writers", client.Process{UntilIdle: true}, func(_ context.Context, batch *client.Batch) error {
+		consumed = append(consumed, batch.Changes...)
+		return nil
+	})
+	writerOf := func(change client.Change) []any {
+		switch writer := change.Writer; {
+		case writer == client.Writer{}:
+			return nil
+		case writer.Traceparent == "":
+			return []any{writer.Name, nil}
+		default:
+			return []any{writer.Name, writer.Traceparent}
+		}
+	}
+	return []any{each(followed, writerOf), each(consumed, writerOf)}, err
+}
+
 func numbersIn(batch *client.Batch) []int {
 	return each(batch.Changes, func(change client.Change) int { return must(strconv.Atoi(string(change.New["n"].(client.Number)))) })
 }
@@ -270,7 +301,8 @@ func process(ctx context.Context, table *client.Table, c call) (any, error) {
 	}
 	count := func(ctx context.Context, batch *client.Batch) (*client.Transaction, error) {
 		with := client.With{Values: client.Item{":n": len(batch.Changes)}}
-		return new(client.Transaction).Update(c.Totals, client.Item{"id": "total"}, "ADD n :n", with), handle(ctx, batch)
+		transaction := new(client.Transaction).WithTraceparent(c.Traceparent)
+		return transaction.Update(c.Totals, client.Item{"id": "total"}, "ADD n :n", with), handle(ctx, batch)
 	}
 	how := client.Process{Consume: client.Consume{Credit: c.Credit, SkipGaps: c.SkipGaps}, Workers: c.Workers, UntilIdle: c.UntilIdle}
 	how.OnError = func(error, *client.Batch) client.Decision {
@@ -330,10 +362,11 @@ func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 	var keyText string
 	_, _ = json.Unmarshal(c.Key, &key), json.Unmarshal(c.Key, &keyText) // it is one of them
 	table, with := db.Table(c.Table), client.With{Condition: c.Condition, Values: natives(c.Values).(client.Item)}
+	ctx = client.WithTraceparent(ctx, c.Traceparent)
 	switch c.Call {
 	case "create":
 		stream := map[bool]client.View{true: client.NewImage}[c.Stream]
-		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions})
+		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions, RecordWriters: c.RecordWriters})
 		return nil, err
 	case "page":
 		if c.Expression == "" {
@@ -355,6 +388,13 @@ func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 		return nil, db.DeleteTable(ctx, c.Table)
 	case "stream_off":
 		return nil, table.SetStream(ctx, "")
+	case "set_record_writers":
+		return nil, table.SetRecordWriters(ctx, c.RecordWriters)
+	case "records_writers":
+		info, err := table.Describe(ctx)
+		return info.RecordWriters, err
+	case "writers":
+		return writers(ctx, table, c.Count)
 	case "put":
 		return nil, table.Put(ctx, natives(c.Item), with)
 	case "get":
