@@ -201,6 +201,29 @@ def test_a_consumer_that_had_no_lost_change_gets_all_new_ones(story):
     assert ids == NEW
 
 
+def test_positions_in_the_shards_of_a_lost_split(tmp_path):
+    """A new split gives its partitions the numbers of the lost ones."""
+    with ClusterLoss(tmp_path) as loss, Function() as function:
+        loss.node.run("trigger", "create", loss.table, function.url, "--batch-size", 1)
+        arn = only_shard(loss.node, loss.table)["StreamArn"]
+        loss.stop_survivor()
+        loss.node.run("table", "split", loss.table)
+        loss.put(*LOST)
+        function.wait_for(*LOST)
+        last_numbers = {record["shardId"]: record["sequenceNumber"] for record in tail(loss.node, loss.table)}
+        assert len(last_numbers) == 2
+
+        loss.recover()
+        loss.node.run("table", "split", loss.table)
+        loss.put(*NEW)
+        function.wait_for(*NEW)
+        assert len(function.event_ids()) == len(function.batch_names()) == len(LOST + NEW)
+        for shard_id, number in last_numbers.items():
+            start = {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": number}
+            with fails("TrimmedDataAccessException", LOST_POSITION):
+                loss.node.streams.get_shard_iterator(StreamArn=arn, ShardId=shard_id, **start)
+
+
 def test_a_running_tail_ends_with_an_error(tmp_path):
     with ClusterLoss(tmp_path) as loss:
         loss.put(*KEPT)
