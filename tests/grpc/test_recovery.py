@@ -50,7 +50,7 @@ def story(tmp_path_factory):
 @pytest.mark.parametrize(("call", "consumer"), [("changes", ""), ("consume", "new"), ("consume", "existing")])
 def test_a_lost_position_is_a_gap_that_names_the_recovery(story, start_plain, language, call, consumer):
     agent = start_plain(language, [story.loss.node.address])
-    reading = {"table": story.loss.table, "name": consumer, "count": 1, "acknowledge": True, "positions": True}
+    reading = {"table": story.loss.table, "name": consumer, "count": 1, "acknowledge": False, "positions": True}
     agent.send(call, **reading, position=story.lost[call])
     answer = agent.receive()
     assert answer.get("error") == "Gap", answer
