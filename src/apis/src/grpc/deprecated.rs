@@ -6,7 +6,7 @@
 
 use prost::Message;
 use serde_json::{Value, json};
-use watertable_engine::{guard::Guarded, node::Error};
+use watertable_engine::{guard::Guarded, node::Error, operations::triggers};
 use watertable_wire::rpc::wire::v1;
 
 use super::{Json, error, json::check_length};
@@ -17,7 +17,7 @@ mod responses;
 const PREFIX: &str = "Watertable_V1.";
 
 macro_rules! operations {
-    ($($name:ident => $service:ident.$method:ident($request:ty) -> $respond:expr,)*) => {
+    ($($name:ident => $service:ident.$method:ident($request:ty) $(through $adjust:ident)? -> $respond:expr,)*) => {
         /// The name in `watertable.v1` of the operation that a target of 0.1 names. The guard goes by that name.
         pub(crate) fn replacement(target: &str) -> Option<&'static str> {
             match target.strip_prefix(PREFIX)? {
@@ -32,6 +32,7 @@ macro_rules! operations {
             let response: Value = match target.strip_prefix(PREFIX) {
                 $(Some(stringify!($name)) => {
                     let request = requests::parse::<$request>(body)?;
+                    $(let request = $adjust(caller, request);)?
                     let path = concat!("/watertable.v1.", stringify!($service), "/", stringify!($method));
                     let response = exchange(services, caller, path, &request).await?;
                     $respond(&request, response)
@@ -44,7 +45,7 @@ macro_rules! operations {
 }
 
 operations! {
-    CreateTrigger => Triggers.CreateTrigger(v1::CreateTriggerRequest) -> responses::trigger,
+    CreateTrigger => Triggers.CreateTrigger(v1::CreateTriggerRequest) through counting_every_failure -> responses::trigger,
     DeleteConsumer => Consumers.DeleteConsumer(v1::DeleteConsumerRequest) -> |_, ()| json!({}),
     DeleteTrigger => Triggers.DeleteTrigger(v1::DeleteTriggerRequest) -> |_, ()| json!({}),
     DescribeConsumer => Consumers.GetConsumer(v1::GetConsumerRequest) -> responses::consumer,
@@ -58,6 +59,17 @@ operations! {
     RewindTrigger => Triggers.RewindTrigger(v1::RewindTriggerRequest) -> responses::trigger,
     TestTrigger => Triggers.TestTrigger(v1::TestTriggerRequest) -> responses::tested,
     UpdateTrigger => Triggers.UpdateTrigger(v1::UpdateTriggerRequest) -> responses::trigger,
+}
+
+/// In 0.1 every failed call counts as an attempt, and its scripts have no member with which to ask for that.
+fn counting_every_failure(
+    caller: &Guarded,
+    mut request: v1::CreateTriggerRequest,
+) -> v1::CreateTriggerRequest {
+    if triggers::can_store_outage(caller) {
+        request.settings.get_or_insert_default().outage_millis = Some(0);
+    }
+    request
 }
 
 async fn exchange<Response: Message + Default>(

@@ -10,7 +10,10 @@ use watertable_core::{
         Catalog, NAME_TAG, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble,
     },
     delivery::{Destination, Settings, has_hidden_parts, origin_of, shown_address},
-    model::id::{NodeId, TableId, TriggerId},
+    model::{
+        format,
+        id::{NodeId, TableId, TriggerId},
+    },
     stream::{SequenceNumber, ShardId, StreamArn},
     tree::CollectTree,
 };
@@ -46,6 +49,11 @@ pub(crate) fn authorize_source(caller: &Guarded, trigger: &Trigger) -> Result<()
     caller.authorize_records(
         &caller.node().catalog().tables.get(&trigger.table).ok_or_else(Error::no_table)?.name,
     )
+}
+
+/// Whether all nodes know [`Settings::outage_ms`].
+pub fn can_store_outage(caller: &Guarded) -> bool {
+    caller.node().catalog().format >= format::WEBHOOKS
 }
 
 /// Authorizes reading all items of a trigger's table.
