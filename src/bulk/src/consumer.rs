@@ -421,7 +421,10 @@ fn risk(consumer: &Consumer) -> String {
 
 fn print(output: Output, form: Form, batch: &ConsumedBatch) -> Result<(), Error> {
     if batch.gap {
-        eprintln!("{}: changes before these were trimmed, or made while the stream was off", batch.shard_id);
+        eprintln!(
+            "{}: changes before these were trimmed, made while the stream was off, or may be lost in a recovery",
+            batch.shard_id
+        );
     }
     if batch.at_risk {
         eprintln!("{}: records are older than half of the retention", batch.shard_id);

@@ -83,7 +83,8 @@ pub struct ConsumedBatch {
     /// Whether the shard is closed and ends with this batch.
     pub shard_end: bool,
     /// Whether the consumer may have missed changes before this batch: they were trimmed before they could be sent, or
-    /// the stream of the table was off for a while.
+    /// the stream of the table was off for a while. It is also set after a recovery, which may have lost changes that the
+    /// consumer had got.
     pub gap: bool,
     /// Whether these records are older than half the retention of the stream.
     pub at_risk: bool,

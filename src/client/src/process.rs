@@ -62,7 +62,8 @@ pub enum ProcessError {
     /// The consumer could not be joined or read.
     #[error(transparent)]
     Client(#[from] Error),
-    /// The consumer has missed changes: they were trimmed, or the stream was off.
+    /// The consumer has missed changes: they were trimmed, or the stream was off. Or a recovery may have lost changes that it
+    /// had got.
     #[error("the consumer has missed changes; `skip_gaps` goes on")]
     Gap,
     /// A handler has failed, and `on_error` has decided to stop.

@@ -96,7 +96,7 @@ pub struct ConsumerShard {
     /// How far it was acknowledged at the last change of owner; it may be further now.
     #[serde(rename = "place")]
     pub position: ShardPosition,
-    /// The place at which it must be told of a gap: the fork to which a recovery has moved it back, or the beginning of a
+    /// The place at which it must be told of a gap: the fork of a recovery, or the beginning of a
     /// restored stream. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_at: Option<Cursor>,

@@ -7,6 +7,7 @@
 //! - A [`Timeline`] names the history between two forks. Every token with a position says in which timeline it was issued.
 //! - A sequence number has no room for a timeline. Instead, its generation rises at each fork of its partition.
 //! - The positions that the catalog keeps itself are moved back to the fork.
+//! - Nobody knows how far a named consumer had come, so each is told of a gap in the shards that were open at the fork.
 
 use std::collections::BTreeMap;
 
@@ -120,6 +121,10 @@ impl Catalog {
             for (shard, state) in &mut consumer.shards {
                 if let Some(fork) = passed_fork(shard, &state.position) {
                     state.move_back(fork);
+                } else if let Some(last_index) = last_indexes.get(&shard.group) {
+                    // The consumer may have passed the fork, too: its later checkpoints were lost with the changes.
+                    let may_have_lost = table.is_beyond(*last_index, *shard, &ShardPosition::Done);
+                    state.gap_at = may_have_lost.then(|| Cursor::after_entry(*last_index)).or(state.gap_at);
                 }
             }
         }
@@ -158,7 +163,7 @@ impl ConsumerShard {
         };
     }
 
-    /// Whether the next batch must tell that a recovery has lost changes which the consumer had passed.
+    /// Whether the next batch must tell that a recovery may have lost changes which the consumer had passed.
     pub fn owes_fork_gap(&self) -> bool {
         !self.position.is_done() && self.gap_at.is_some_and(|fork| self.position.cursor() <= Some(fork))
     }

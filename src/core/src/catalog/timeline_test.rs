@@ -164,3 +164,24 @@ fn readers_beyond_the_fork_are_moved_back_and_told() {
     assert_eq!((&shards[&OTHER].position, shards[&OTHER].owes_fork_gap()), (&at(30), false));
     assert!(!ConsumerShard { position: at(12), ..shards[&FORKED].clone() }.owes_fork_gap());
 }
+
+#[test]
+fn a_consumer_that_the_catalog_has_before_the_fork_stays_there_and_is_told_of_a_gap() {
+    let mut catalog = catalog();
+    catalog.apply(Command::Consumer(ConsumerCommand::Join(Box::new(Join {
+        table: name(),
+        name: "reader".to_owned(),
+        member: 1,
+        node: NodeId(1),
+        streams: Some(Streams::Since(STREAM_MS)),
+        start: ConsumerStart::Latest,
+        positions: [(FORKED, at(5)), (OTHER, at(5))].into(),
+        now_ms: 9,
+        transactions: false,
+        is_exclusive: false,
+    }))));
+    let table = fork(&mut catalog, 10, 100);
+    let shards = &catalog.consumers[&(table.id, "reader".to_owned())].shards;
+    assert_eq!((&shards[&FORKED].position, shards[&FORKED].owes_fork_gap()), (&at(5), true));
+    assert!(!shards[&OTHER].owes_fork_gap());
+}
