@@ -1,10 +1,12 @@
 //! One budget for the records that all triggers of a node hold in memory.
 //!
-//! A delivery reserves memory before it reads, and gives it back as records leave. The memory comes from up to three pools at
+//! A delivery reserves memory before it reads, and gives it back as records leave. The memory comes from up to four pools at
 //! once, so that the triggers which work are not starved by the others:
 //! - the node's, which is the whole budget;
 //! - the trigger's, which is half of it;
-//! - a quarter that all deliveries with a failing function share.
+//! - a quarter that all deliveries with a failing function share;
+//! - seven eighths that all deliveries with a backlog share. Calls that hang cannot give their memory back, so the last eighth is
+//!   left to the deliveries that have caught up.
 //!
 //! A pool is *tight* while a delivery has waited for it for a while. Those who hold some of it then shed the records that they
 //! do not need at the moment.
@@ -35,6 +37,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 pub(crate) struct Budget {
     node: Arc<Pool>,
     failing: Arc<Pool>,
+    backlogs: Arc<Pool>,
     triggers: Mutex<BTreeMap<TriggerId, Weak<Pool>>>,
     overdraft: Arc<tokio::sync::Mutex<()>>,
     /// Signals that some pool has become tight.
@@ -57,6 +60,7 @@ struct Waiting<'a>(&'a Pool);
 pub(crate) struct Reservation {
     failing: Option<OwnedSemaphorePermit>,
     trigger: Option<OwnedSemaphorePermit>,
+    backlogs: Option<OwnedSemaphorePermit>,
     node: Option<OwnedSemaphorePermit>,
     overdraft: Option<OwnedMutexGuard<()>>,
 }
@@ -74,6 +78,7 @@ impl Budget {
         Self {
             node: Pool::new(bytes, &pressure),
             failing: Pool::new(bytes / 4, &pressure),
+            backlogs: Pool::new(bytes - bytes / 8, &pressure),
             triggers: Mutex::default(),
             overdraft: Arc::default(),
             pressure,
@@ -143,8 +148,8 @@ impl Drop for Waiting<'_> {
 }
 
 impl Reservation {
-    fn permits(&mut self) -> [&mut Option<OwnedSemaphorePermit>; 3] {
-        [&mut self.failing, &mut self.trigger, &mut self.node]
+    fn permits(&mut self) -> [&mut Option<OwnedSemaphorePermit>; 4] {
+        [&mut self.failing, &mut self.trigger, &mut self.backlogs, &mut self.node]
     }
 
     fn bytes(&self) -> usize {
@@ -158,7 +163,8 @@ impl Account {
         let holds_failing = self.held.failing.as_ref().is_some_and(|permit| permit.num_permits() > 0);
         let is_failing_pool_tight =
             (holds_failing || self.held.overdraft.is_some()) && self.budget.failing.is_tight();
-        self.budget.node.is_tight() || self.trigger.is_tight() || is_failing_pool_tight
+        let is_node_tight = self.budget.node.is_tight() || self.budget.backlogs.is_tight();
+        is_node_tight || self.trigger.is_tight() || is_failing_pool_tight
     }
 
     /// Changes when [`is_tight`](Self::is_tight) may have become true.
@@ -189,7 +195,9 @@ impl Account {
             let reserve = async {
                 let failing = if is_failing { Some(budget.failing.take(bytes).await) } else { None };
                 let trigger = Some(trigger.take(bytes).await);
-                Reservation { failing, trigger, node: Some(budget.node.take(bytes).await), overdraft: None }
+                let backlogs = Some(budget.backlogs.take(bytes).await);
+                let node = Some(budget.node.take(bytes).await);
+                Reservation { failing, trigger, backlogs, node, overdraft: None }
             };
             tokio::select! {
                 biased;
@@ -207,6 +215,7 @@ impl Account {
             Some(Reservation {
                 failing: if is_failing { Some(self.budget.failing.try_take(bytes)?) } else { None },
                 trigger: Some(self.trigger.try_take(bytes)?),
+                backlogs: None,
                 node: Some(self.budget.node.try_take(bytes)?),
                 overdraft: None,
             })
@@ -280,6 +289,19 @@ mod tests {
         holder.settle(0);
         assert_eq!(waiting.await.bytes(), READ_BYTES);
         assert!(!holder.is_tight());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlogs_leave_memory_for_a_delivery_that_has_caught_up() {
+        let budget = budget();
+        let mut accounts = [1, 2, 3, 4, 5].map(|id| budget.account(TriggerId(id)));
+        for account in &mut accounts[..4] {
+            let reservation = account.reserve_read(false, false).await;
+            account.add(reservation);
+        }
+        let mut waiting = std::pin::pin!(accounts[4].reserve_read(false, false));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(budget.account(TriggerId(6)).try_reserve(MIB, false));
     }
 
     #[tokio::test(start_paused = true)]
