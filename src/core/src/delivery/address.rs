@@ -47,6 +47,14 @@ pub fn hide_secrets_of(url: &str, text: &str) -> String {
 fn map_secrets(url: &str, mut replace: impl FnMut(&str) -> String) -> String {
     let origin = origin_of(url);
     let rest = &url[origin.len()..];
+    // An address with a user and a password is refused, but the refusal repeats the address.
+    let origin = match origin
+        .split_once("://")
+        .and_then(|(scheme, authority)| Some((scheme, authority.rsplit_once('@')?)))
+    {
+        Some((scheme, (user, host))) => format!("{scheme}://{}@{host}", replace(user)),
+        None => origin.to_owned(),
+    };
     let (path, query) = rest.split_once('?').map_or((rest, None), |(path, query)| (path, Some(query)));
     // The path of the Invoke API names a function, and `Qualifier` names its version.
     let is_lambda = InvokeProtocol::of(url) == InvokeProtocol::Lambda;
