@@ -109,6 +109,7 @@ impl Scene {
             tags: [("Name".to_owned(), "verify".to_owned())].into(),
             lost_ms: None,
             due: None,
+            former_ids: Vec::new(),
         });
         self.readers.triggers.last_mut().unwrap()
     }

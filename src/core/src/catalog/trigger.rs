@@ -65,6 +65,9 @@ pub struct Trigger {
     /// If it was restored: its ticket for the changes that were still due. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<DueTicket>,
+    /// The ids that it had before restores gave it new ones. Its failure table may have records under them. Since format 17.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_ids: Vec<TriggerId>,
 }
 
 /// The requested start of a trigger.
@@ -543,6 +546,7 @@ impl Catalog {
             tags: new.tags,
             lost_ms: None,
             due: None,
+            former_ids: Vec::new(),
         };
         self.triggers.insert(id, trigger);
         Ok(Outcome::Trigger(id))

@@ -155,6 +155,9 @@ impl Catalog {
                     due: Some(resumption.ticket),
                     ..former
                 };
+                if trigger.id != former.id {
+                    trigger.former_ids.push(former.id);
+                }
                 if resumption.has_gap {
                     trigger.note_loss(now_ms);
                 }

@@ -58,6 +58,7 @@ fn former_trigger() -> Trigger {
         tags: [(NAME_TAG.to_owned(), "verify".to_owned())].into(),
         lost_ms: None,
         due: None,
+        former_ids: Vec::new(),
     }
 }
 
@@ -141,6 +142,7 @@ fn a_trigger_in_use_keeps_its_id_and_its_name() {
     let service = restore(&mut catalog, RESUMPTION);
     assert_eq!(catalog.triggers[&FORMER_ID], former_trigger());
     assert_eq!(restored_trigger(&catalog).name(), Some("verify-restored"));
+    assert_eq!(restored_trigger(&catalog).former_ids, [FORMER_ID]);
     assert!(service.notes[0].contains("verify-restored"));
 }
 

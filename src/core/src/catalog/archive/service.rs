@@ -144,10 +144,9 @@ impl Catalog {
         }
         readers.triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
         for ((_, name), consumer) in self.consumers.iter().filter(|((of, _), _)| *of == table.id) {
-            let shards = consumer.all_shards(table);
-            readers
-                .consumers
-                .insert(name.clone(), Consumer { shards, members: BTreeMap::new(), ..consumer.clone() });
+            let archived =
+                Consumer { shards: consumer.all_shards(table), members: BTreeMap::new(), ..consumer.clone() };
+            readers.consumers.insert(name.clone(), archived);
         }
         for stream in
             table.streams.iter().filter(|_| !readers.triggers.is_empty() || !readers.consumers.is_empty())

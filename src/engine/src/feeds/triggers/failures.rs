@@ -219,6 +219,8 @@ pub(crate) async fn list(
 
 /// The partition keys of a trigger's records: its own id, and the ids of the triggers that it continues. Such a trigger is
 /// deleted or has lost its table. It read a table of the same name, and had the same name or the same function.
+///
+/// A restored trigger also has the records under its former ids, unless its original still uses the same failure table.
 async fn owners(
     node: &Node,
     catalog: &Catalog,
@@ -231,8 +233,14 @@ async fn owners(
         let other = TriggerId::parse(owner).and_then(|id| catalog.triggers.get(&id));
         other.is_some_and(|other| other.id == trigger.id || !catalog.has_lost_table(other))
     };
+    for former in &trigger.former_ids {
+        let original = catalog.triggers.get(former).filter(|original| !catalog.has_lost_table(original));
+        if original.is_none_or(|original| original.settings.on_failure != trigger.settings.on_failure) {
+            owners.push(former.to_string());
+        }
+    }
     for owner in partition_keys(node, failures).await? {
-        if is_in_use(&owner) {
+        if is_in_use(&owner) || owners.contains(&owner) {
             continue;
         }
         let (first, _) = list_of(node, failures, &owner, None, 1).await?;
