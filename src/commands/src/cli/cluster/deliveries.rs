@@ -44,27 +44,49 @@ async fn of_triggers(client: &Client, now_ms: u64) -> Result<Vec<Finding>, Error
         }
     });
     let states: Vec<_> = states.buffered(AT_ONCE).collect().await;
-    let orphans = triggers.iter().map(orphaned);
+    let orphans = triggers.iter().map(|trigger| orphaned(trigger, &triggers));
     Ok(orphans.chain(states).chain(dead_letters).flatten().collect())
 }
 
 /// A trigger whose table is deleted.
-fn orphaned(trigger: &Trigger) -> Option<Finding> {
+fn orphaned(trigger: &Trigger, all: &[Trigger]) -> Option<Finding> {
+    if !trigger.table_deleted {
+        return None;
+    }
     let (name, table) = (name_of(trigger), &trigger.table_name);
-    trigger.table_deleted.then(|| {
-        warning(
-            format!("Trigger {name} gets no changes: its table {table} was deleted, and a new table of that name does not feed it."),
-            format!(
-                "Create the trigger again, or restore the table with --with-triggers. `watertable trigger delete {name}` \
-                 ends this warning."
-            ),
+    let is_successor = |other: &&Trigger| {
+        !other.table_deleted && other.table_name == *table && other.target == trigger.target
+    };
+    let remedy = match all.iter().find(is_successor) {
+        Some(successor) => {
+            format!("Trigger {} calls the same function for the new table.", name_of(successor))
+        }
+        None => "Create the trigger again, or restore the table with --with-triggers.".to_owned(),
+    };
+    Some(warning(
+        format!(
+            "Trigger {name} gets no changes: its table {table} was deleted, and a new table of that name does not feed it."
+        ),
+        format!("{remedy} `watertable trigger delete {name}` ends this warning."),
+    ))
+}
+
+/// A paused trigger for which changes wait. A restore leaves its triggers in this state.
+fn paused(trigger: &Trigger) -> Option<Finding> {
+    let has_backlog = trigger.shards.iter().any(|shard| shard.lag_millis > Some(0));
+    let name = name_of(trigger);
+    (!trigger.enabled && has_backlog).then(|| Finding {
+        severity: Severity::Note.into(),
+        ..warning(
+            format!("Trigger {name} of table {} is paused, and changes wait for it.", trigger.table_name),
+            format!("`watertable trigger resume {name}` delivers them."),
         )
     })
 }
 
 async fn of_its_stream(client: &Client, trigger: &Trigger) -> Option<Finding> {
     match client.describe_table(&TableName::parse(&trigger.table_name).ok()?).await {
-        Ok(table) => risk(trigger, table.retention_ms, table.stream.is_some()),
+        Ok(table) => risk(trigger, table.retention_ms, table.stream.is_some()).or_else(|| paused(trigger)),
         Err(error) if error.reason() == "ResourceNotFoundException" => None,
         Err(error) => Some(unchecked(&format!("The records of trigger {}", name_of(trigger)), &error)),
     }
