@@ -4,6 +4,7 @@ mod archivist;
 mod auditor;
 mod bank;
 mod bookkeeper;
+mod disaster;
 mod dynamodb;
 mod function;
 mod indexer;
@@ -131,6 +132,10 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
         }
         Role::Archivist(habits) => archivist::keep(cast, habits).await,
         Role::Curator { partitions } => archivist::curate(cast, partitions).await,
+        Role::Historian { partitions, survivor } => {
+            disaster::historian::watch(cast, partitions, survivor).await
+        }
+        Role::Heir { partitions } => disaster::heir::inherit(cast, partitions).await,
         Role::Prober { pace_ms } => prober::probe(cast, pace_ms).await,
         Role::Visitor { pace_ms } => visitor::visit(cast, pace_ms).await,
         Role::Switcher { pace_ms } => switcher::switch(cast, pace_ms).await,

@@ -122,6 +122,7 @@ impl Children {
             | Scenario::Outages
             | Scenario::Transactions
             | Scenario::Archive
+            | Scenario::Recovery
             | Scenario::Leaders
             | Scenario::Races => Duration::from_secs(120),
             Scenario::Retention => Duration::from_secs(600),

@@ -2,6 +2,7 @@
 //! it came about.
 
 mod archive;
+mod disaster;
 mod losses;
 mod resolved;
 mod retention;
@@ -18,6 +19,7 @@ use watertable_core::model::{AttributeName, AttributeValue, Item, KeySchema, Num
 
 pub use self::{
     archive::{Archived, Content, Recovery, Restored, Timed},
+    disaster::{Bookmark, Chronicle, Inheritance, Resumed, Sighting, Way},
     losses::{Loss, Notice, ShardName, StoredPosition},
     resolved::{Audit, Audited},
     retention::{Period, RetentionChange, Trimming},
@@ -494,6 +496,10 @@ pub struct History {
     pub unresolved: Vec<&'static str>,
     /// What the archivist did and saw.
     pub archived: Archived,
+    /// What the historian saw.
+    pub chronicle: Chronicle,
+    /// What the heir's restores have brought.
+    pub inheritances: Vec<Inheritance>,
     /// When faults were active, other than splits and moves: from, until.
     pub disturbed: Vec<(Micros, Micros)>,
     /// When nothing kept partitions from being trimmed.

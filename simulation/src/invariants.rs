@@ -22,11 +22,13 @@ mod gapless;
 mod given_out;
 mod healing;
 mod image_chain;
+mod inherited;
 mod lag;
 mod linearizable;
 mod never_unseen;
 mod no_invention;
 pub mod observer;
+mod one_history;
 mod order_per_key;
 mod pauses;
 mod raft;
@@ -59,7 +61,7 @@ use crate::{
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 29] = [
+const CHECKS: [Check; 31] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -80,6 +82,8 @@ const CHECKS: [Check; 29] = [
     resolved::check,
     restores::check,
     healing::check,
+    one_history::check,
+    inherited::check,
     counted_once::check,
     image_chain::check,
     exactly_one::check,

@@ -12,6 +12,7 @@ mod leaders;
 mod outages;
 mod races;
 mod readers;
+mod recovery;
 mod retention;
 mod service;
 mod storage;
@@ -51,6 +52,8 @@ pub enum Scenario {
     Transactions,
     /// A few seconds of backups and restores, with a store that has faults, too.
     Archive,
+    /// A few seconds around a disaster: one node outlives the others, or a table is restored with its consumer.
+    Recovery,
     /// One partition whose leader is attacked again and again.
     Leaders,
     /// A few seconds that aim at one narrow window. The seeds take the windows in turn.
@@ -207,6 +210,18 @@ pub enum Role {
         /// The number of the table's partitions.
         partitions: u32,
     },
+    /// Writes to a table of its own and reads its stream, while the cluster loses its majority and is recovered.
+    Historian {
+        /// The number of the table's partitions.
+        partitions: u32,
+        /// The node that survives.
+        survivor: usize,
+    },
+    /// Writes to a table of its own, whose consumer reads nothing. Restores the table with that consumer, and reads the copy.
+    Heir {
+        /// The number of the table's partitions.
+        partitions: u32,
+    },
     /// Checks now and then that each partition takes a write.
     Prober {
         /// Longest pause between two checks, ms.
@@ -354,6 +369,7 @@ impl Plan {
             Scenario::Delivery => Self::delivery(seed).with_resumers().with_indexes(),
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Outages => return Self::outages(seed),
+            Scenario::Recovery => return Self::recovery(seed),
             Scenario::Transactions => Self::transactions(seed),
             Scenario::Archive if matches!(seed % 8, 3 | 6) => return Self::of_damage(seed).with_lineage(60),
             Scenario::Archive => Self::of_archive(seed),
@@ -381,7 +397,7 @@ impl Plan {
             | Scenario::Transactions
             | Scenario::Archive => plan.with_quick_storage().with_item_store_faults(25),
             Scenario::Leaders => plan.with_quick_storage(),
-            Scenario::Outages | Scenario::Races | Scenario::Retention => plan,
+            Scenario::Outages | Scenario::Recovery | Scenario::Races | Scenario::Retention => plan,
         }
     }
 

@@ -103,6 +103,10 @@ fn clocks_set(plan: &Plan) -> Duration {
     Duration::from_millis(set_ms.sum())
 }
 
+fn observer_of(plan: &Plan) -> Observer {
+    Observer::new(clocks_set(plan), plan.changing_retentions_ms(), micros(erase_within(plan).time()))
+}
+
 struct Run {
     plan: Plan,
     world: World,
@@ -137,11 +141,7 @@ impl Run {
             plan: plan.clone(),
             world,
             shared,
-            observer: Observer::new(
-                clocks_set(plan),
-                plan.changing_retentions_ms(),
-                micros(erase_within(plan).time()),
-            ),
+            observer: observer_of(plan),
             oracle,
             trace: trace.clone(),
             timeline: Timeline::default(),
@@ -391,6 +391,11 @@ impl Run {
     fn end_fault(&mut self, kind: &FaultKind) {
         self.shared.faults().retain(|(_, lasting)| lasting != kind);
         self.world.end(kind);
+        if matches!(kind, FaultKind::MajorityLost { .. }) {
+            // The survivor begins a new cluster, whose logs give the lost indexes to other entries.
+            self.observer = observer_of(&self.plan);
+            *lock(&self.oracle) = Oracle::default();
+        }
     }
 
     /// Does one step. Returns whether the observer looked into the nodes.

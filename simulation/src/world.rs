@@ -230,7 +230,9 @@ impl World {
                 self.leader(*group).into_iter().flat_map(from_others).collect()
             }
             FaultKind::Partition { nodes } => nodes.iter().flat_map(|node| from_others(*node)).collect(),
-            FaultKind::Mute { node } | FaultKind::Deaf { node } => from_others(*node).collect(),
+            FaultKind::Mute { node }
+            | FaultKind::Deaf { node }
+            | FaultKind::MajorityLost { survivor: node } => from_others(*node).collect(),
             FaultKind::OneWay { from: one, to: other } | FaultKind::Hold { one, other } => {
                 vec![Place::Between(*one, *other)]
             }
@@ -402,6 +404,9 @@ impl World {
             FaultKind::ItemsFull { node } => self.fill_item_store(*node),
             FaultKind::AtTrim(_) => unreachable!("the schedule chooses the node of such a fault"),
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
+            FaultKind::MajorityLost { survivor } => {
+                self.between(&BTreeSet::from([*survivor]), |sim, one, other| sim.partition(one, other));
+            }
             FaultKind::Join => self.add_machine(),
             FaultKind::Store(fault) => self.store.begin(*fault),
             FaultKind::LostObjects { percent, seed } => self.store.lose(*percent, *seed),
@@ -467,6 +472,16 @@ impl World {
             self.crash(number, Crash::Everything, Duration::MAX);
         }
         self.leaving.push(leaving.id().0);
+    }
+
+    /// Loses all other machines, and has this one recover its node.
+    fn lose_all_but(&mut self, survivor: usize) {
+        for number in (0..self.machines.len()).filter(|number| *number != survivor) {
+            self.machines[number].lose();
+            self.crash(number, Crash::Everything, Duration::MAX);
+        }
+        self.machines[survivor].recover_at_next_start();
+        self.crash(survivor, Crash::Everything, self.sim.elapsed() + RESTART);
     }
 
     /// Whether each group that this node knows has a leader and at least three voters.
@@ -554,6 +569,7 @@ impl World {
             | FaultKind::ItemsFail { node } => {
                 self.machines[*node].items.set_fault(None);
             }
+            FaultKind::MajorityLost { survivor } => self.lose_all_but(*survivor),
             FaultKind::Store(fault) => self.store.end(*fault),
             FaultKind::Moves { seed } | FaultKind::Splits { seed } => {
                 self.shuffles.retain(|shuffle| !shuffle.is_of(*seed))

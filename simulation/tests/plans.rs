@@ -71,6 +71,20 @@ fn readers_get_every_record_in_order_across_a_split_and_a_network_partition() {
 }
 
 #[test]
+fn no_id_is_issued_twice_and_lost_positions_are_refused_after_a_recovery() {
+    let Some(outcome) = simulate("recovery.json") else { return };
+    assert_exercised(
+        &outcome,
+        &[
+            "fault: majority_lost",
+            "path: a lost position was refused",
+            "path: a surviving position was accepted",
+            "invariant: one_history",
+        ],
+    );
+}
+
+#[test]
 fn nothing_acknowledged_is_lost_in_crashes_and_the_same_plan_gives_the_same_run() {
     let Some(outcome) = simulate("crashes.json") else { return };
     assert_exercised(

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The port of the first function; below the ephemeral ports.
-const PORT: u16 = 7000;
+pub(super) const PORT: u16 = 7000;
 /// Longer than any call may take.
 const FOREVER: Duration = Duration::from_secs(600);
 
@@ -331,7 +331,7 @@ fn received(table: usize, event: &Value) -> Vec<Received> {
 }
 
 /// A listener in the simulated network.
-struct Socket(TcpListener);
+pub(super) struct Socket(pub TcpListener);
 
 impl Listener for Socket {
     type Io = TcpStream;

@@ -172,3 +172,15 @@ pub fn fails(check: Check, invariant: &str, history: &History, words: &str) {
     assert_eq!(violation.invariant, invariant);
     assert!(violation.what.contains(words), "{words:?} is not in {:?}", violation.what);
 }
+
+/// The record of a historian's or an heir's write to its only item. The write counts at the time of its number.
+pub fn sighting(write: u64) -> crate::history::Sighting {
+    crate::history::Sighting {
+        shard: "shard".to_owned(),
+        sequence_number: sequence(write),
+        event_id: format!("e{write}"),
+        key: "item".to_owned(),
+        write,
+        committed_ms: write,
+    }
+}

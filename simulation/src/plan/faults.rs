@@ -96,6 +96,9 @@ pub enum FaultKind {
     /// A new node replaces this one for good. `is_lost`: the old machine is lost at once with its disk; otherwise it
     /// runs until it has left the cluster.
     Replace { node: usize, is_lost: bool },
+    /// The node and the other nodes do not reach each other. When the fault ends, the others are lost for good, and the node is
+    /// recovered as a cluster of its own.
+    MajorityLost { survivor: usize },
     /// A new node joins, and the planner fills it.
     Join,
     /// While it lasts, replicas are moved at random: also back to where they were, and before the last move is done.
@@ -154,6 +157,7 @@ impl FaultKind {
         matches!(
             self,
             Self::Partition { .. }
+                | Self::MajorityLost { .. }
                 | Self::OneWay { .. }
                 | Self::Mute { .. }
                 | Self::Deaf { .. }
@@ -207,6 +211,7 @@ impl FaultKind {
             Self::ItemsFail { .. } => "items_fail",
             Self::AtTrim(_) => "at_trim",
             Self::Replace { .. } => "replace",
+            Self::MajorityLost { .. } => "majority_lost",
             Self::Join => "join",
             Self::Moves { .. } => "moves",
             Self::Splits { .. } => "splits",

@@ -16,6 +16,7 @@ pub fn marks_required(scenario: Scenario) -> Vec<&'static str> {
         Scenario::Outages => OUTAGES,
         Scenario::Transactions => TRANSACTIONS,
         Scenario::Archive => ARCHIVE,
+        Scenario::Recovery => RECOVERY,
         Scenario::Leaders => LEADERS,
         Scenario::Races => RACES,
         Scenario::Retention => return [RETENTION, TRIMMED_STREAMS].concat(),
@@ -165,6 +166,15 @@ const OUTAGES: &[&str] = &[
     "path: a request was passed on",
     "path: a rollover waited for the catalog",
     "path: a shard rolled over",
+];
+
+const RECOVERY: &[&str] = &[
+    "fault: majority_lost",
+    "invariant: inherited",
+    "invariant: one_history",
+    "path: a lost position was refused",
+    "path: a partition was split",
+    "path: a surviving position was accepted",
 ];
 
 const TRANSACTIONS: &[&str] = &[

@@ -20,11 +20,14 @@ use watertable_core::{
     },
     partition::Observer,
 };
-use watertable_engine::node::{self, ArchiveKeys, ArchiveSettings, EraseWithin, Node, Settings};
+use watertable_engine::{
+    node::{self, ArchiveKeys, ArchiveSettings, EraseWithin, Node, Settings},
+    recovery::Recovery,
+};
 use watertable_log::{Crash, MemoryFiles, Writing};
 use watertable_objects::Store;
 use watertable_raft as raft;
-use watertable_runtime::{Environment, MasterKeys, Stores, Work};
+use watertable_runtime::{Environment, MasterKeys, Stores, Work, encryption_of};
 use watertable_storage::{CatalogStore, ItemsFault, SimulatedItems};
 use watertable_wire::rpc::Secret;
 
@@ -172,6 +175,8 @@ pub struct Machine {
     gone: AtomicBool,
     /// Whether its node runs an older version when it is started next.
     is_old: AtomicBool,
+    /// Whether its node must be recovered before it is started.
+    needs_recovery: AtomicBool,
     /// Leaderships that its node must hand over, each with the node that takes over.
     to_hand_over: Mutex<Vec<(GroupId, NodeId)>>,
     /// Commands that its node must execute.
@@ -248,6 +253,7 @@ impl Machine {
             saved_terms: Mutex::default(),
             stopped: Mutex::default(),
             gone: AtomicBool::new(false),
+            needs_recovery: AtomicBool::new(false),
             to_hand_over: Mutex::default(),
             orders: Mutex::default(),
             asked: Notify::new(),
@@ -365,11 +371,30 @@ impl Machine {
         if let Some((_, keys)) = &mut settings.archive.shared {
             *keys = self.archive_keys();
         }
+        if self.needs_recovery.load(Ordering::Relaxed) {
+            self.recover(&settings).await?;
+        }
         let node = server::start(settings, self.environment()).await?;
         tracing::info!(node = node.id().0, "started");
         *lock(&self.node) = Some(node.clone());
         self.files.misread(*lock(&self.misreads));
         Ok(node)
+    }
+
+    /// Has the next start do what `watertable recover --yes` does. A recovery that is interrupted is repeated.
+    pub fn recover_at_next_start(&self) {
+        self.needs_recovery.store(true, Ordering::Relaxed);
+    }
+
+    async fn recover(&self, settings: &Settings) -> anyhow::Result<()> {
+        let mut environment = self.environment();
+        environment.encryption = encryption_of(&settings.data, settings.master_keys.as_ref(), &environment)?;
+        let recovery = Recovery::open(&settings.data, &environment)?;
+        let survey = recovery.survey(&|| {})?;
+        let cluster_id = recovery.recover(&survey, &settings.data, &environment).await?;
+        tracing::info!(cluster_id, "the node is recovered");
+        self.needs_recovery.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Hands over leaderships and executes commands as they are requested. Never returns.

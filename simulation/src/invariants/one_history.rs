@@ -1,0 +1,152 @@
+//! Ids and positions belong to one history, also if a recovery has lost acknowledged changes.
+//!
+//! - An event id, a sequence number and a batch name never stand for two different things.
+//! - A reader whose last record was lost gets an error. Otherwise it would skip the changes that took the lost places.
+//! - A reader whose last record has survived goes on with the next record. Only an iterator may be refused then, because it
+//!   may have passed lost entries that had no records.
+//! - The function gets every record that the stream has in the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::judge;
+use crate::{
+    history::{Bookmark, Chronicle, History, Resumed, Sighting, Way},
+    verdict::{Marks, Violation},
+};
+
+/// Judges a run.
+pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
+    let chronicle = &history.chronicle;
+    for bookmark in &chronicle.bookmarks {
+        let is_refused = bookmark.resumed == Resumed::Refused;
+        marks.hit(if is_refused {
+            "path: a lost position was refused"
+        } else {
+            "path: a surviving position was accepted"
+        });
+    }
+    judge("one_history", marks, |judged| {
+        *judged += (chronicle.sightings.len() + chronicle.batches.len() + chronicle.bookmarks.len()) as u64;
+        names_are_unique(chronicle)?;
+        chronicle.bookmarks.iter().try_for_each(|bookmark| resumes_truly(&chronicle.survivors, bookmark))?;
+        function_has_all(chronicle)
+    })
+}
+
+fn delivered(chronicle: &Chronicle) -> impl Iterator<Item = &Sighting> {
+    chronicle.batches.iter().flat_map(|(_, records)| records)
+}
+
+fn names_are_unique(chronicle: &Chronicle) -> Result<(), String> {
+    let read = || chronicle.sightings.iter().chain(&chronicle.survivors);
+    let mut writes = BTreeMap::new();
+    for Sighting { event_id, write, .. } in read().chain(delivered(chronicle)) {
+        if let Some(other) = writes.insert(event_id, write).filter(|other| *other != write) {
+            return Err(format!("the writes {other} and {write} have the same event id {event_id}"));
+        }
+    }
+    let mut ids = BTreeMap::new();
+    for Sighting { shard, sequence_number, event_id, .. } in read() {
+        if let Some(other) = ids.insert((shard, sequence_number), event_id).filter(|other| *other != event_id)
+        {
+            return Err(format!(
+                "the number {sequence_number} of {shard} has had the event ids {other} and {event_id}"
+            ));
+        }
+    }
+    let mut batches = BTreeMap::new();
+    for (name, records) in &chronicle.batches {
+        if batches.insert(name, records).is_some_and(|other| other != records) {
+            return Err(format!("two batches with different records have the name {name}"));
+        }
+    }
+    Ok(())
+}
+
+fn resumes_truly(survivors: &[Sighting], Bookmark { last, way, resumed }: &Bookmark) -> Result<(), String> {
+    let mut rest = survivors
+        .iter()
+        .filter(|record| record.shard == last.shard)
+        .skip_while(|record| record.event_id != last.event_id);
+    let has_survived = rest.next().is_some();
+    let next = rest.next().map(|record| record.event_id.clone());
+    let is_right = match resumed {
+        Resumed::Refused => !has_survived || *way == Way::Iterator,
+        Resumed::Continued(first) => has_survived && *first == next,
+    };
+    if is_right {
+        return Ok(());
+    }
+    let fate =
+        if has_survived { format!("has survived, followed by {next:?}") } else { "was lost".to_owned() };
+    Err(format!(
+        "record {} {fate}, but a reader that went on after it by {way:?} got {resumed:?}",
+        last.sequence_number
+    ))
+}
+
+fn function_has_all(chronicle: &Chronicle) -> Result<(), String> {
+    let ids: BTreeSet<&String> = delivered(chronicle).map(|record| &record.event_id).collect();
+    match chronicle.survivors.iter().find(|record| !ids.contains(&record.event_id)) {
+        Some(record) => Err(format!("the function never got record {}", record.sequence_number)),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::sample::{fails, passes, sighting};
+    use super::*;
+
+    const NAME: &str = "one_history";
+
+    /// Write 2 was lost, and write 3 was made after the recovery.
+    fn run(change: impl FnOnce(&mut Chronicle)) -> History {
+        let mut chronicle = Chronicle {
+            sightings: vec![sighting(1), sighting(2)],
+            batches: vec![
+                ("a".to_owned(), vec![sighting(1), sighting(2)]),
+                ("b".to_owned(), vec![sighting(3)]),
+            ],
+            survivors: vec![sighting(1), sighting(3)],
+            bookmarks: Vec::new(),
+        };
+        change(&mut chronicle);
+        History { chronicle, ..History::default() }
+    }
+
+    fn resuming(last: u64, way: Way, resumed: Resumed) -> History {
+        run(|chronicle| chronicle.bookmarks.push(Bookmark { last: sighting(last), way, resumed }))
+    }
+
+    #[test]
+    fn no_name_is_given_out_twice() {
+        passes(check, NAME, &run(|_| {}));
+        fails(
+            check,
+            NAME,
+            &run(|chronicle| chronicle.survivors[1].event_id = sighting(2).event_id),
+            "same event id",
+        );
+        let same_number =
+            run(|chronicle| chronicle.survivors[1].sequence_number = sighting(2).sequence_number);
+        fails(check, NAME, &same_number, "has had the event ids");
+        fails(check, NAME, &run(|chronicle| chronicle.batches[1].0 = "a".to_owned()), "have the name a");
+    }
+
+    #[test]
+    fn only_a_lost_position_is_refused() {
+        let third = || Resumed::Continued(Some(sighting(3).event_id));
+        passes(check, NAME, &resuming(2, Way::Subscription, Resumed::Refused));
+        passes(check, NAME, &resuming(1, Way::Iterator, Resumed::Refused));
+        passes(check, NAME, &resuming(1, Way::SequenceNumber, third()));
+        fails(check, NAME, &resuming(2, Way::Iterator, third()), "was lost");
+        fails(check, NAME, &resuming(1, Way::SequenceNumber, Resumed::Refused), "has survived");
+        fails(check, NAME, &resuming(1, Way::Iterator, Resumed::Continued(None)), "has survived");
+    }
+
+    #[test]
+    fn the_function_gets_what_follows_the_recovery() {
+        fails(check, NAME, &run(|chronicle| drop(chronicle.batches.pop())), "never got");
+    }
+}
