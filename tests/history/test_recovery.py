@@ -10,7 +10,7 @@ import grpc
 import pytest
 from harness.nodes import TIMEOUT_SECONDS, until
 from harness.recoveries import ClusterLoss, Loss, PartitionLoss
-from harness.served import PROGRAM, fails
+from harness.served import PROGRAM, STREAM, Served, fails, items, run
 from readers import Function, Grpc, id_of, json_lines, only_shard, read_until, tail
 
 KEPT = [f"kept{number}" for number in range(3)]
@@ -34,6 +34,7 @@ class Positions:
 class Story:
     loss: Loss
     function: Function
+    paused_function: Function
     shard: dict
     kept: Positions
     lost: Positions
@@ -76,8 +77,9 @@ def save_positions(loss, shard, last_id):
 
 @pytest.fixture(scope="module", params=[ClusterLoss, PartitionLoss], ids=["cluster", "partition"])
 def story(request, tmp_path_factory):
-    with request.param(tmp_path_factory.mktemp("loss")) as loss, Function() as function:
+    with request.param(tmp_path_factory.mktemp("loss")) as loss, Function() as function, Function() as paused:
         loss.node.run("trigger", "create", loss.table, function.url, "--name", "verify", "--batch-size", 1)
+        loss.node.run("trigger", "create", loss.table, paused.url, "--name", "paused", "--paused")
         shard = only_shard(loss.node, loss.table)
         loss.put(*KEPT)
         function.wait_for(*KEPT)
@@ -88,11 +90,12 @@ def story(request, tmp_path_factory):
         loss.put(*LOST)
         function.wait_for(*LOST)
         lost = save_positions(loss, shard, LOST[-1])
+        loss.node.run("trigger", "rewind", "paused", "--to", "latest")
 
         loss.recover()
         loss.put(*NEW)
         assert loss.ids() == KEPT + NEW
-        yield Story(loss, function, shard, kept, lost)
+        yield Story(loss, function, paused, shard, kept, lost)
 
 
 def iterator_after(story, sequence_number, kind="AFTER_SEQUENCE_NUMBER"):
@@ -132,10 +135,13 @@ def test_a_trigger_delivers_every_new_change_with_an_id_and_a_batch_name_of_its_
     assert len({record["dynamodb"]["SequenceNumber"] for record in story.function.records()}) == changes
 
 
-def test_a_trigger_reports_the_recovery(story):
-    story.function.wait_for(*NEW)
-    [shard] = story.node.json("trigger", "describe", "verify")["shards"]
-    assert "recovery" in (shard["lastError"] or "")
+def test_a_paused_trigger_that_was_moved_among_the_lost_changes_gets_all_new_ones(story):
+    if isinstance(story.loss, PartitionLoss):
+        # Only here has the catalog survived that knew the trigger's position.
+        [shard] = story.node.json("trigger", "describe", "paused")["shards"]
+        assert "recovery" in shard["lastError"]
+    story.node.run("trigger", "resume", "paused")
+    story.paused_function.wait_for(*NEW)
 
 
 def test_surviving_records_keep_their_ids_and_numbers(story):
@@ -188,17 +194,29 @@ def test_a_saved_position_of_a_consumer(story):
     assert LOST_POSITION in story.node.run(*read, code=1)
 
 
-def test_a_consumer_that_had_lost_changes_is_told_of_a_gap_once(story):
-    ids, gaps = read_consumer(story.node, story.table, "indexer")
+@pytest.mark.parametrize("name", ["indexer", "sleeper"])
+def test_a_consumer_is_told_of_a_gap_once(story, name):
+    """Only `indexer` has got lost changes. But its checkpoints were lost with them, so the cluster cannot know that."""
+    ids, gaps = read_consumer(story.node, story.table, name)
     assert ids == NEW
     assert len(gaps) == 1
     assert "recovery" in gaps[0]
-    assert read_consumer(story.node, story.table, "indexer") == ([], [])
+    assert read_consumer(story.node, story.table, name) == ([], [])
 
 
-def test_a_consumer_that_had_no_lost_change_gets_all_new_ones(story):
-    ids, _ = read_consumer(story.node, story.table, "sleeper")
-    assert ids == NEW
+@pytest.mark.parametrize("unread", [[], ["unread"]], ids=["at the end", "behind"])
+def test_a_consumer_of_a_quiet_table_is_told_of_a_gap_once(tmp_path, unread):
+    with Served(tmp_path) as node:
+        table = node.create(items("read"), StreamSpecification=STREAM)
+        read_consumer(node, table, "indexer")
+        for item in items(*unread):
+            node.db.put_item(TableName=table, Item=item)
+        node.stop()
+        run("recover", "--data", node.data, "--yes")
+        node.restart()
+        ids, gaps = read_consumer(node, table, "indexer")
+        assert (ids, len(gaps)) == (unread, 1)
+        assert read_consumer(node, table, "indexer") == ([], [])
 
 
 def test_positions_in_the_shards_of_a_lost_split(tmp_path):
