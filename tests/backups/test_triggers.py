@@ -71,6 +71,14 @@ def test_a_restored_trigger_calls_nothing_until_it_is_resumed(site, new_site, fu
     assert users_of(function.received) == sorted(WAITING + NEW)
 
 
+def test_the_status_names_a_restored_trigger_until_it_is_resumed(site, new_site, function):
+    note = "Trigger verify of table users is paused, and changes wait for it."
+    new = replace(site, new_site, function)
+    until("the status names the trigger", lambda: note in new.run("cluster", "status"))
+    new.run("trigger", "resume", "verify")
+    until("the note is gone", lambda: note not in new.run("cluster", "status"))
+
+
 def test_a_restored_trigger_has_its_secret_its_headers_and_its_filter(site, new_site, function):
     only_first = json.dumps({"dynamodb": {"Keys": {"id": {"S": [WAITING[0], NEW[0]]}}}})
     site.run("trigger", "update", "verify", "--secret", "sesame", "--header", "X-Token: 42", "--filter", only_first)
