@@ -267,7 +267,7 @@ async fn log_in(
     while !changes.is_empty() {
         let count = entry_len(&changes);
         let due = DueChanges { attempt, changes: changes[..count].to_vec() };
-        match node.send(group, LogDue { stream_ms, due }).await {
+        match node.send_once(group, LogDue { stream_ms, due }).await {
             Ok(()) => drop(changes.drain(..count)),
             Err(error) if error.is_unavailable() => break,
             Err(Error::Unknown) => return Err(Stop::Unknown),

@@ -80,6 +80,11 @@ impl Attempts {
         Self::new(Kind::Write, started, started + REQUEST_TIMEOUT, started + RETRY_WINDOW)
     }
 
+    /// For a request that must not be repeated after an attempt whose outcome is unknown.
+    pub(crate) fn for_single_effect(started: Instant) -> Self {
+        Self::new(Kind::Command, started, started + REQUEST_TIMEOUT, started + RETRY_WINDOW)
+    }
+
     /// For a command to the catalog.
     pub(crate) fn for_command(started: Instant, deadline: Instant) -> Self {
         Self::new(Kind::Command, started, deadline, deadline - RETRY_DELAY)

@@ -67,6 +67,12 @@ impl Node {
         self.route(&mut attempts, request.read_from(), || Ok(group), request).await
     }
 
+    /// Sends a request that is not safe to repeat. Errors: `Unknown` as soon as an attempt may have had its effect.
+    pub(crate) async fn send_once<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
+        let mut attempts = Attempts::for_single_effect(Instant::now());
+        self.route(&mut attempts, request.read_from(), || Ok(group), request).await
+    }
+
     /// Like [`send`](Self::send), to any replica, even if the request prefers the leader.
     pub(crate) async fn send_to_any<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
         self.route(&mut Attempts::for_read(Instant::now()), ReadFrom::AnyReplica, || Ok(group), request).await
