@@ -175,6 +175,9 @@ pub enum Control {
     },
     /// Records for restored readers. Since format 17.
     Due(DueChanges),
+    /// Repeats the stored checkpoints for the archive, whose chunks lack those from before its beginning. It changes nothing.
+    /// Since format 17.
+    KnownCheckpoints(Vec<(ReaderId, Checkpoint)>),
 }
 
 impl Control {
@@ -495,6 +498,9 @@ impl Entry {
             let stored =
                 progress.iter().filter_map(|(reader, checkpoint)| Some((*reader, checkpoint.as_ref()?)));
             return stored.map(|(reader, checkpoint)| (reader, checkpoint, self.now_ms)).collect();
+        }
+        if let Body::Control(Control::KnownCheckpoints(known)) = &self.body {
+            return known.iter().map(|(reader, checkpoint)| (*reader, checkpoint, self.now_ms)).collect();
         }
         let time_ms = |reader: ReaderId| {
             let committed = self.side_effects.readers_committed_ms.iter().rfind(|(of, _)| *of == reader);

@@ -1,6 +1,6 @@
 //! Uploads the applied entries of a log, and finds the time that they cover.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, sync::PoisonError, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
@@ -61,6 +61,7 @@ pub(super) async fn upload(
         covered_ms: if start.is_inherited { start.now_ms - 1 } else { 0 },
         ..Archived::default()
     });
+    repeat_checkpoints(upload).await;
     let is_stamped = stamp(upload, wanted_ms, is_last).await;
     let is_last = is_last && is_stamped && are_commits_finished(upload).await;
     let end = checkpoint(upload, is_last).await?;
@@ -75,6 +76,30 @@ pub(super) async fn upload(
     }
     log.size = end.size;
     Ok((known != Some(log)).then_some(ProgressUpdate::Log(log)))
+}
+
+/// Logs the stored checkpoints again, once for each history. A reader of an idle partition logs no new checkpoint. Without this,
+/// a restore would not know how far that reader had come before the history began, or before chunks had checkpoints.
+async fn repeat_checkpoints(Upload { node, replica, start, repeated, .. }: &Upload<'_>) {
+    let repeated = || repeated.lock().unwrap_or_else(PoisonError::into_inner);
+    let log = (start.id, replica.group.id());
+    if node.catalog().format < format::SERVICE
+        || repeated().contains(&log)
+        || replica.state.borrow().is_split()
+    {
+        return;
+    }
+    let stored = replica.readers.borrow().clone();
+    let known: Vec<_> =
+        stored.iter().filter_map(|reader| Some((reader, stored.get(reader)?.clone()))).collect();
+    let is_done = known.is_empty()
+        || matches!(
+            timeout(STAMP_TIMEOUT, replica.propose_control(Control::KnownCheckpoints(known))).await,
+            Ok(Ok(_))
+        );
+    if is_done {
+        repeated().insert(log);
+    }
 }
 
 /// Stamps a log whose last entry is not recent enough: only a committed entry proves that nothing has happened up to its

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -51,7 +51,11 @@ pub(super) struct Upload<'a> {
     pub start: HistoryStart,
     pub known: Option<Progress>,
     pub permits: &'a Semaphore,
+    pub repeated: &'a RepeatedCheckpoints,
 }
+
+/// The logs in which this node has repeated the stored checkpoints.
+pub(super) type RepeatedCheckpoints = Mutex<BTreeSet<(HistoryId, GroupId)>>;
 
 /// Why an upload has ended early.
 pub(super) enum Stop {
@@ -105,6 +109,7 @@ struct Uploader<'a> {
     node: &'a Node,
     chunks: &'a Semaphore,
     pages: &'a Semaphore,
+    repeated: &'a RepeatedCheckpoints,
     running: FuturesUnordered<BoxFuture<'a, Event>>,
     /// What runs, or is not reported yet.
     busy: BTreeSet<Key>,
@@ -119,7 +124,9 @@ struct Uploader<'a> {
 pub(super) async fn run(node: Node) {
     let (chunks, pages) = (Semaphore::new(CHUNKS_MAX), Semaphore::new(PAGES_MAX));
     let (running, busy, unreported, rounds) = Default::default();
+    let repeated = RepeatedCheckpoints::default();
     let mut uploader = Uploader {
+        repeated: &repeated,
         node: &node,
         chunks: &chunks,
         pages: &pages,
@@ -157,6 +164,8 @@ impl<'a> Uploader<'a> {
         let interval = self.node.archive().settings.interval;
         let (store, round) = (self.node.marked_store(), self.node.now_ms() / interval.as_millis() as u64);
         self.rounds.retain(|_, uploaded| *uploaded == round);
+        let is_archived = |log: &(HistoryId, GroupId)| catalog.archive.histories.contains_key(&log.0);
+        self.repeated.lock().unwrap_or_else(PoisonError::into_inner).retain(is_archived);
         let (mut count, mut is_urgent) = (0, false);
         for (id, history) in catalog.archive.open_histories() {
             let is_new =
@@ -191,6 +200,7 @@ impl<'a> Uploader<'a> {
             start,
             known: known.cloned(),
             permits: self.chunks,
+            repeated: self.repeated,
         })
     }
 
@@ -223,7 +233,16 @@ impl<'a> Uploader<'a> {
         {
             let Upload { node, store, place, start, known, .. } = &upload;
             let (store, place, known) = (store.clone(), place.clone(), known.clone());
-            let upload = Upload { node, replica, store, place, start: *start, known, permits: self.pages };
+            let upload = Upload {
+                node,
+                replica,
+                store,
+                place,
+                start: *start,
+                known,
+                permits: self.pages,
+                repeated: self.repeated,
+            };
             self.push((id, group, Kind::Base), async move { bases::copy(&upload).await }.boxed());
         }
         if is_log_due && self.busy.insert((id, group, Kind::Log)) {

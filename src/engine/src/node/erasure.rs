@@ -93,7 +93,10 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
     }
     let Ok(Entry { body: Body::Control(control), .. }) = Entry::decode(payload.clone()) else { return true };
     match control {
-        Control::Progress(_) | Control::BackfillExpiry { .. } | Control::Due(_) => true,
+        Control::Progress(_)
+        | Control::BackfillExpiry { .. }
+        | Control::Due(_)
+        | Control::KnownCheckpoints(_) => true,
         Control::OpenShard { .. }
         | Control::CloseShard { .. }
         | Control::Trim { .. }

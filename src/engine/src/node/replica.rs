@@ -662,9 +662,11 @@ fn frees_space(control: &Control) -> bool {
         | Control::DeleteTable { .. }
         | Control::OpenShard { .. }
         | Control::CloseShard { .. } => true,
-        Control::Progress(_) | Control::Indexes(_) | Control::BackfillExpiry { .. } | Control::Due(_) => {
-            false
-        }
+        Control::Progress(_)
+        | Control::Indexes(_)
+        | Control::BackfillExpiry { .. }
+        | Control::Due(_)
+        | Control::KnownCheckpoints(_) => false,
         Control::Split { .. } | Control::Recount(_) | Control::Rollover | Control::Stamp { .. } => false,
     }
 }
