@@ -18,7 +18,7 @@ use self::reader::{Position, Reader};
 use crate::{
     archive::entries_of,
     catalog::{
-        ShardKey,
+        ConsumerShard, ShardKey, ShardPosition, ShardProgress,
         archive::{Archive, ArchivedShard, Readers, RestoredReaders, Resumption, Span},
     },
     model::{
@@ -36,6 +36,8 @@ pub struct ArchivedLog {
     pub span: Span,
     /// From when on it has all changes, ms since 1970. `None`: it continues the log of its parent.
     pub begins_ms: Option<u64>,
+    /// The partition that its partition was split from, if the archive has that.
+    pub parent: Option<GroupId>,
 }
 
 /// The logs of a history, parents first.
@@ -52,6 +54,7 @@ pub fn archived_logs(archive: &Archive, id: HistoryId) -> Vec<ArchivedLog> {
         logs.push(ArchivedLog {
             span: Span { group: *group, after, last: log.chunked },
             begins_ms: member.parent.is_none().then_some(begins_ms),
+            parent: member.parent,
         });
     }
     logs
@@ -70,12 +73,43 @@ pub struct Scope {
     pub time_ms: u64,
     /// The table's retention.
     pub retention_ms: u64,
+    /// Whether the moment is about the latest that the archive has, so that the manifest is of the same time.
+    pub is_latest: bool,
 }
 
 impl Scope {
     /// Changes with an earlier stamp had expired at the moment. Readers can get records a tenth longer than the retention.
     fn horizon_ms(self) -> u64 {
         self.time_ms.saturating_sub(self.retention_ms + self.retention_ms / 10)
+    }
+}
+
+/// Adds the shards that the catalog has forgotten since the moment. They count as finished, at an unknown time.
+fn add_forgotten_shards(archived: &mut Readers, scope: Scope, logs: &[ArchivedLog]) {
+    for log in logs {
+        let key = ShardKey { stream_ms: scope.stream_ms, group: log.span.group };
+        if archived.shards.contains_key(&key) {
+            continue;
+        }
+        let shard =
+            ArchivedShard { opened: 0, closed: None, parent: log.parent, reader_salt: key.group.0.into() };
+        archived.shards.insert(key, shard);
+        for trigger in archived.triggers.iter_mut().filter(|trigger| trigger.created_ms <= scope.time_ms) {
+            trigger.shards.insert(key, ShardProgress { is_done: true, ..ShardProgress::default() });
+        }
+        for consumer in
+            archived.consumers.values_mut().filter(|consumer| consumer.created_ms <= scope.time_ms)
+        {
+            let epoch = u64::from(consumer.incarnation().unwrap_or(0)) << 32;
+            let state = ConsumerShard {
+                epoch,
+                owner: None,
+                assignee: None,
+                position: ShardPosition::Done,
+                gap_at: None,
+            };
+            consumer.shards.insert(key, state);
+        }
     }
 }
 
@@ -97,7 +131,8 @@ pub struct Search {
 
 impl Search {
     /// A search that has read nothing yet.
-    pub fn new(scope: Scope, archived: Readers) -> Self {
+    pub fn new(scope: Scope, mut archived: Readers, logs: &[ArchivedLog]) -> Self {
+        add_forgotten_shards(&mut archived, scope, logs);
         let triggers = archived.triggers.into_iter().map(Reader::of_trigger);
         let consumers =
             archived.consumers.into_iter().map(|(name, consumer)| Reader::of_consumer(name, consumer));
@@ -216,7 +251,7 @@ impl Search {
             }
             let positions = positions.entry(key).or_insert_with(|| self.positions(key, &shard).collect());
             for (cursor, mut change) in self.records_of(group, index, entry)? {
-                let lacking = positions.iter().filter(|(_, position)| position.lacks(cursor, &change.key));
+                let lacking = positions.iter().filter(|(_, position)| position.lacks(cursor, &change));
                 change.readers &= lacking.fold(0, |readers, (slot, _)| readers | 1 << slot);
                 if change.readers != 0 {
                     change.key = stored_in(Space::Items, self.scope.target, item_key(&change.key));
@@ -282,8 +317,9 @@ impl Search {
         let mut restored = RestoredReaders { notes: self.notes.clone(), ..RestoredReaders::default() };
         for (slot, reader) in (0..).zip(&self.readers) {
             let shards = self.shards.values().flatten();
-            let positions: Vec<(ShardKey, Position)> =
-                shards.filter_map(|(key, shard)| Some((*key, reader.position(*key, shard)?))).collect();
+            let positions: Vec<(ShardKey, Position)> = shards
+                .filter_map(|(key, shard)| Some((*key, reader.position(*key, shard, self.scope)?)))
+                .collect();
             let resumption = Resumption {
                 ticket: DueTicket { attempt, slot },
                 has_gap: reader.has_missed_stream() || positions.iter().any(|(_, position)| position.has_gap),
@@ -321,7 +357,7 @@ impl Search {
     /// The slots and positions of the readers that had not finished a shard.
     fn positions(&self, key: ShardKey, shard: &ArchivedShard) -> impl Iterator<Item = (usize, Position)> {
         let readers = self.readers.iter().enumerate();
-        readers.filter_map(move |(slot, reader)| Some((slot, reader.position(key, shard)?)))
+        readers.filter_map(move |(slot, reader)| Some((slot, reader.position(key, shard, self.scope)?)))
     }
 
     /// The shard that an entry lies in; `None`: the stream was off.

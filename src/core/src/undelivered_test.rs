@@ -77,6 +77,8 @@ struct Scene {
     logs: BTreeMap<GroupId, Vec<Bytes>>,
     /// How many of the parent's first entries the archive lacks.
     missing: u64,
+    /// Whether the archive goes on long after the moment.
+    is_earlier: bool,
 }
 
 impl Scene {
@@ -161,17 +163,22 @@ impl Scene {
             stream_ms: STREAM_MS,
             time_ms: MOMENT_MS,
             retention_ms: RETENTION_MS,
+            is_latest: !self.is_earlier,
         };
-        let mut search = Search::new(scope, self.readers.clone());
         let log_of = |(group, entries): (&GroupId, &Vec<Bytes>)| {
             let span = Span {
                 group: *group,
                 after: if *group == PARENT { self.missing } else { 0 },
                 last: entries.len() as u64,
             };
-            ArchivedLog { span, begins_ms: (*group == PARENT).then_some(900) }
+            ArchivedLog {
+                span,
+                begins_ms: (*group == PARENT).then_some(900),
+                parent: (*group == CHILD).then_some(PARENT),
+            }
         };
         let logs: Vec<ArchivedLog> = self.logs.iter().map(log_of).collect();
+        let mut search = Search::new(scope, self.readers.clone(), &logs);
         let chunk = |group: GroupId, index: u64| {
             let mut chunk = Vec::new();
             push_entry(&mut chunk, index, &self.logs[&group][index as usize - 1]);
@@ -310,6 +317,39 @@ fn a_transaction_and_its_acknowledgement_count_at_their_commit() {
         scene.log(PARENT, encoder.finish());
         assert_eq!(scene.due_for(0), due);
     }
+}
+
+#[test]
+fn a_shard_that_was_finished_only_after_the_moment_is_still_due() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.is_earlier = true;
+    scene.trigger().shards.values_mut().for_each(|progress| progress.is_done = true);
+    scene.consumer(2, ShardPosition::Done);
+    scene.write(PARENT, 950, "abc");
+    assert_eq!([scene.due_for(0), scene.due_for(1)], ["abc", "abc"]);
+    scene.deliver(PARENT, 960, &lanes(&[2]));
+    scene.store(PARENT, 960, consumer_checkpoint(PARENT, 3, 0));
+    assert_eq!([scene.due_for(0), scene.due_for(1)], ["bc", "c"]);
+}
+
+#[test]
+fn a_shard_that_the_catalog_has_forgotten_since_is_still_due() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.trigger().shards.clear();
+    scene.readers.shards.clear();
+    scene.write(PARENT, 950, "abc");
+    scene.deliver(PARENT, 960, &lanes(&[2]));
+    assert_eq!(scene.due_for(0), "bc");
+}
+
+#[test]
+fn a_checkpoint_that_is_repeated_for_the_archive_counts() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.consumer(1, ShardPosition::At(at(1))).transactions = true;
+    scene.write(PARENT, 950, "abc");
+    let known = Control::KnownCheckpoints(vec![consumer_checkpoint(PARENT, 3, 1)]);
+    scene.log(PARENT, encode_control(1, 960, &known));
+    assert_eq!(scene.due_for(0), "c");
 }
 
 #[test]

@@ -76,7 +76,7 @@ pub struct Archive {
     /// What audits have found, also in other clusters' folders. Since format 13.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub flaws: Map<HistoryId, Vec<Flaw>>,
-    /// The triggers and consumers of deleted tables that the catalog has forgotten. Since format 17.
+    /// The triggers and consumers that deleted tables had at their deletion. Since format 17.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub former_readers: Map<TableId, Readers>,
 }

@@ -545,6 +545,7 @@ impl Catalog {
             return Err(Refusal::TableProtected);
         }
         let now_ms = self.fresh_ms(now_ms);
+        self.keep_readers(id);
         self.names.remove(&name);
         self.forget_indexes(id);
         if let Some(table) = self.tables.get_mut(&id) {
@@ -564,7 +565,6 @@ impl Catalog {
         if self.tables.get(&id).is_some_and(|table| table.archiving.history.is_some()) {
             return;
         }
-        self.keep_readers(id);
         if let Some(table) = self.tables.remove(&id) {
             for group in table.groups() {
                 self.partitions.remove(&group);

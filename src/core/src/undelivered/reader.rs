@@ -8,12 +8,13 @@ use std::{
 use super::Scope;
 use crate::{
     catalog::{
-        Consumer, ConsumerShard, ShardKey, ShardPosition, ShardProgress, Streams, Trigger,
+        Consumer, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, ShardProgress, StartingPosition,
+        Streams, Trigger,
         archive::{ArchivedShard, RestoredReaders, Resumption},
     },
     model::{format, id::TableId},
     partition::{Checkpoint, DueChange, lane_of},
-    stream::Cursor,
+    stream::{CLOCK_OFFSET_MS_MAX, Cursor},
 };
 
 /// An archived reader, and what the first pass has found about it.
@@ -46,6 +47,8 @@ struct Expired {
 pub(super) struct Position {
     /// The next record of each lane. A consumer has one lane.
     lanes: Vec<Cursor>,
+    /// Changes before this time are not due, ms since 1970. It stands in for a start whose position is not known any more.
+    since_ms: u64,
     /// The first record that the reader is known to have waited for. A reader that starts with the oldest record has none.
     awaited: Option<Cursor>,
     /// See [`Resumption::copy_salt`].
@@ -61,8 +64,9 @@ impl Position {
     }
 
     /// Whether the reader had not got a change.
-    pub(super) fn lacks(&self, cursor: Cursor, stored_key: &[u8]) -> bool {
-        self.lanes[lane_of(stored_key, self.lanes.len())] <= cursor
+    pub(super) fn lacks(&self, cursor: Cursor, change: &DueChange) -> bool {
+        let next = self.lanes[lane_of(&change.key, self.lanes.len())];
+        next <= cursor && self.since_ms <= change.committed_ms
     }
 }
 
@@ -158,17 +162,38 @@ impl Reader {
         self.expired.entry(shard).or_insert(Expired { cursor, has_checkpoints });
     }
 
+    /// The time before which it wanted no change, by the start that was requested for it; ms since 1970.
+    fn start_ms(&self) -> u64 {
+        match &self.kind {
+            Kind::Trigger(trigger) => match trigger.start {
+                StartingPosition::TrimHorizon => 0,
+                StartingPosition::Timestamp(time_ms) => time_ms,
+                StartingPosition::Latest | StartingPosition::Snapshot => trigger.created_ms,
+            },
+            Kind::Consumer(_, consumer) => match consumer.start {
+                ConsumerStart::TrimHorizon | ConsumerStart::Position => 0,
+                ConsumerStart::Timestamp(time_ms) => time_ms,
+                ConsumerStart::Latest | ConsumerStart::Snapshot => consumer.created_ms,
+            },
+        }
+    }
+
     /// `None`: it had finished the shard, or does not read it.
-    pub(super) fn position(&self, key: ShardKey, shard: &ArchivedShard) -> Option<Position> {
+    pub(super) fn position(&self, key: ShardKey, shard: &ArchivedShard, scope: Scope) -> Option<Position> {
         if self.finished.contains(&key) {
             return None;
         }
         let first = Cursor::after_entry(shard.opened);
+        let since_ms = self.start_ms().max(key.stream_ms).saturating_sub(CLOCK_OFFSET_MS_MAX);
+        let unread =
+            Position { lanes: vec![first], since_ms, awaited: None, copy_salt: None, has_gap: false };
         let checkpoint = self.checkpoints.get(&key);
         let mut position = match &self.kind {
-            Kind::Trigger(trigger) => trigger_position(trigger.shards.get(&key)?, checkpoint, first)?,
+            Kind::Trigger(trigger) => trigger_position(trigger.shards.get(&key)?, checkpoint, unread)?,
             Kind::Consumer(_, consumer) => {
-                consumer_position(consumer.shards.get(&key)?, checkpoint, first, consumer.transactions)?
+                // The restored tables have exactly the transactions up to the moment, and the chunks have all of them.
+                let trusts_manifest = scope.is_latest && !consumer.transactions;
+                consumer_position(consumer.shards.get(&key)?, checkpoint, unread, trusts_manifest)?
             }
         };
         let expired =
@@ -195,53 +220,59 @@ impl Reader {
     }
 }
 
-/// A trigger's position in a shard that begins at `first`. `listed`: its progress in the manifest.
+/// A trigger's position in a shard. `listed`: its progress in the manifest. `unread`: the position of a reader that has read
+/// nothing of the shard.
 fn trigger_position(
     listed: &ShardProgress,
     checkpoint: Option<&Checkpoint>,
-    first: Cursor,
+    unread: Position,
 ) -> Option<Position> {
     // A checkpoint of a lower epoch is from before a rewind.
     let current = checkpoint.filter(|checkpoint| checkpoint.epoch >= listed.epoch);
     let logged: Option<ShardProgress> =
         current.and_then(|checkpoint| format::decode(&checkpoint.position).ok());
+    if logged.is_none() && listed.is_done {
+        // It has finished the shard only after the moment.
+        return Some(unread);
+    }
     let progress = logged.as_ref().unwrap_or(listed);
-    if listed.is_done || progress.is_done {
+    if progress.is_done {
         return None;
     }
+    let first = unread.slowest();
     let mut lanes: Vec<Cursor> = progress.lanes.iter().map(|lane| lane.next.unwrap_or(first)).collect();
     if lanes.is_empty() {
         lanes.push(first);
     }
     let copy_salt = progress.copy.as_ref().map(|copy| copy.salt);
-    Some(Position { lanes, awaited: progress.cursor(), copy_salt, has_gap: false })
+    Some(Position { lanes, since_ms: 0, awaited: progress.cursor(), copy_salt, has_gap: false })
 }
 
-/// The same for a consumer.
+/// The same for a consumer. The manifest has its position at the last change of owner, which the log may lack. But that
+/// position may also be from after the moment.
 fn consumer_position(
     listed: &ConsumerShard,
     checkpoint: Option<&Checkpoint>,
-    first: Cursor,
-    has_transactions: bool,
+    unread: Position,
+    trusts_manifest: bool,
 ) -> Option<Position> {
     let logged: Option<ShardPosition> =
         checkpoint.and_then(|checkpoint| format::decode(&checkpoint.position).ok());
     let is_current = checkpoint.is_some_and(|checkpoint| checkpoint.epoch >= listed.epoch);
-    // The restored tables have exactly the transactions up to the moment, but the manifest may be from a later time.
-    let may_be_later = has_transactions && logged.is_none() && listed.had_previous_owner();
+    let has_moved = listed.had_previous_owner() || listed.position.is_done();
+    let may_be_later = !trusts_manifest && logged.is_none() && has_moved;
     let position = match logged {
-        Some(logged) if has_transactions => logged,
-        Some(logged) if is_current && !listed.position.is_done() => logged,
-        // The log may lack what was acknowledged when the shard last changed hands.
+        Some(logged) if !trusts_manifest || (is_current && !listed.position.is_done()) => logged,
         Some(logged) => logged.max(listed.position.clone()),
         None => listed.position.clone(),
     };
-    if position.is_done() && !may_be_later {
-        return None;
-    }
     let awaited = position.cursor();
-    let next = awaited.filter(|_| !may_be_later).unwrap_or(first);
     let copy_salt = matches!(position, ShardPosition::Copying { .. }).then_some(0);
+    let is_done = position.is_done();
     let has_gap = ConsumerShard { position, ..listed.clone() }.owes_fork_gap();
-    Some(Position { lanes: vec![next], awaited, copy_salt, has_gap })
+    if may_be_later {
+        return Some(Position { awaited, copy_salt, has_gap, ..unread });
+    }
+    let lanes = vec![awaited.unwrap_or(unread.slowest())];
+    (!is_done).then_some(Position { lanes, since_ms: 0, awaited, copy_salt, has_gap })
 }

@@ -70,7 +70,7 @@ pub(super) async fn restore(run: &Run<'_>, restore: &Restore) -> Result<(), Fail
         Ok(None) => only_note(OLD_ARCHIVE.to_owned()),
         Ok(Some(archived)) if archived.is_empty() => RestoredReaders::default(),
         Ok(Some(archived)) if !service.with_triggers => archived.left_behind("that needs --with-triggers"),
-        Ok(Some(archived)) => match scope(restore, service, time_ms) {
+        Ok(Some(archived)) => match scope(run, restore, service, time_ms) {
             None => archived.left_behind("the table had no stream at that moment"),
             Some(scope) => {
                 let archived = with_failure_tables(archived, &service.failure_table_suffix)?;
@@ -84,15 +84,20 @@ pub(super) async fn restore(run: &Run<'_>, restore: &Restore) -> Result<(), Fail
 }
 
 /// `None`: the table had no stream at the moment.
-fn scope(restore: &Restore, service: &ServiceRestore, time_ms: u64) -> Option<Scope> {
+fn scope(run: &Run<'_>, restore: &Restore, service: &ServiceRestore, time_ms: u64) -> Option<Scope> {
     let definition = &restore.target.definition;
     let (_, stream_ms) = definition.stream?;
+    let archived = run.node.catalog().archive.restorable(restore.cut.history);
+    let latest_ms = archived.map_or(u64::MAX, |times| *times.end()).min(run.id.ms);
+    // The tables of one restore share a moment, and each was archived last at its own time.
+    let slack_ms = 2 * run.node.archive().settings.interval.as_millis() as u64;
     Some(Scope {
         source: service.source,
         target: definition.table,
         stream_ms,
         time_ms,
         retention_ms: definition.retention_ms,
+        is_latest: latest_ms <= time_ms + slack_ms,
     })
 }
 
@@ -127,7 +132,7 @@ impl Replay<'_> {
     async fn run(&self, archived: Readers) -> Result<RestoredReaders, Failure> {
         let node = self.run.node;
         let logs = self.logs();
-        let mut search = Search::new(self.scope, archived);
+        let mut search = Search::new(self.scope, archived, &logs);
         for log in logs.iter().rev() {
             search = self.read_backward(search, log.span.group).await?;
         }

@@ -122,10 +122,10 @@ impl Catalog {
         }
     }
 
-    /// The triggers and consumers that one of this cluster's tables has, or had when the catalog forgot it.
+    /// The triggers and consumers that one of this cluster's tables has, or had when it was deleted.
     pub fn archived_readers(&self, id: TableId) -> Readers {
-        let present = self.tables.get(&id).map(|table| self.readers_of(table));
-        present.or_else(|| self.archive.former_readers.get(&id).cloned()).unwrap_or_default()
+        let former = self.archive.former_readers.get(&id).cloned();
+        former.or_else(|| self.tables.get(&id).map(|table| self.readers_of(table))).unwrap_or_default()
     }
 
     /// The tables in use that have neither point-in-time recovery nor a backup.
@@ -164,7 +164,8 @@ impl Catalog {
         readers
     }
 
-    /// Keeps the triggers and consumers of a deleted table that is about to be forgotten, if the table can still be restored.
+    /// Keeps the triggers and consumers of a table that is being deleted, if the table can be restored. Their shards expire
+    /// long before the archive's chunks do.
     pub(in crate::catalog) fn keep_readers(&mut self, id: TableId) {
         if self.format < format::SERVICE || !self.archive.restorable_tables().contains(&id) {
             return;
