@@ -341,6 +341,10 @@ impl Trigger {
 
     /// Lists the shards that are to continue a copy, before the shard that tells them so is forgotten.
     pub(super) fn hand_over_copies(&mut self, table: &Table) {
+        for (shard, progress) in &mut self.shards {
+            // The shard has expired before its copy was complete.
+            progress.is_done |= progress.copy.is_some() && table.stream(shard.stream_ms).is_none();
+        }
         if !self.shards.values().any(|progress| progress.is_done && progress.copy.is_some()) {
             return;
         }

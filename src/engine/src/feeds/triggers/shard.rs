@@ -486,8 +486,8 @@ impl Delivery {
             may_read(lane) && lane.wants_records(!is_tight, now_ms) && (has_capacity || lane.wants_more())
         };
         let Some(from) = self.lanes.iter().filter(wants_records).map(Lane::next_read).min() else {
-            // Changes gather in the log meanwhile.
-            self.is_behind = true;
+            // Changes gather in the log meanwhile. During one call of a function that works, they are probably few.
+            self.is_behind |= self.is_failing() || !has_capacity;
             return;
         };
         // A copy must not wait for new changes.
@@ -553,9 +553,11 @@ impl Delivery {
     }
 
     fn on_items(&mut self, page: Result<CopyPage, Error>) {
+        let is_superseded = page.as_ref().is_ok_and(|page| self.has_later_shard(page.index));
         let copier = self.copier.as_mut().expect("only a copy reads items");
         match page {
-            Ok(page) if page.is_sealed => copier.on_sealed(),
+            // The next shard continues the copy. It would otherwise repeat changes that these items have already.
+            Ok(page) if page.is_sealed || is_superseded => copier.on_sealed(),
             Ok(page) => {
                 let (copy, ..) = copier.progress(&self.lanes);
                 match self.events.items(page, &copy, self.lanes.len(), self.feeds.node.now_ms()) {
@@ -567,6 +569,12 @@ impl Delivery {
             Err(_) => return self.block("the items could not be read"),
         }
         self.is_blocked = false;
+    }
+
+    /// Whether the stream was turned off and on again, up to an index of the log.
+    fn has_later_shard(&self, index: u64) -> bool {
+        let state = self.replica.state.borrow();
+        state.shards.iter().any(|later| later.stream_ms > self.shard.stream_ms && later.opened <= index)
     }
 
     fn on_changes(&mut self, ChangesRead { from, started_ms, has_gap, page }: ChangesRead) {
