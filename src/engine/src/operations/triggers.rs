@@ -62,6 +62,13 @@ fn authorize_items(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
     authorize_copy(caller, &stream.table)
 }
 
+/// Authorizes seeing what a trigger has sent to its function. If that includes copied items, the stream's rights are not enough.
+fn authorize_payloads(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
+    let has_copied = trigger.start == StartingPosition::Snapshot
+        || trigger.shards.values().any(|shard| shard.copied_items.is_some());
+    if has_copied { authorize_items(caller, trigger) } else { Ok(()) }
+}
+
 /// Authorizes writing to the table that keeps what a trigger gives up. Its partition key is the trigger's id.
 pub(super) fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Error> {
     let Some(Destination::Table(table)) = &settings.on_failure else { return Ok(()) };
@@ -121,6 +128,14 @@ pub async fn change(
     if is_moved && !to.headers.is_empty() && !are_headers_given {
         return Err(Error::Invalid(
             "the trigger has headers: for another host, give them again, or remove them".to_owned(),
+        ));
+    }
+    if to.tumbling_ms > 0
+        && trigger.has_items_to_copy()
+        && caller.feeds().with_progress(trigger.clone()).await.has_items_to_copy()
+    {
+        return Err(Error::Invalid(
+            "a trigger cannot have a tumbling window until its copy is complete".to_owned(),
         ));
     }
     // Items that are still to be copied would go to the new address.
@@ -280,7 +295,9 @@ pub fn tags_of_name(name: String) -> Result<BTreeMap<String, String>, Error> {
 
 /// The last calls of a trigger's function, newest first.
 pub async fn calls(caller: &Guarded, text: &str) -> Result<Vec<FunctionCall>, Error> {
-    Ok(caller.node().function_calls(find(caller, text).await?.id).await)
+    let trigger = find(caller, text).await?;
+    authorize_payloads(caller, &trigger)?;
+    Ok(caller.node().function_calls(trigger.id).await)
 }
 
 pub async fn create(caller: &Guarded, new: TriggerDefinition) -> Result<TriggerDescription, Error> {
@@ -387,7 +404,12 @@ pub async fn failures(
     limit: u32,
     after: Option<&str>,
 ) -> Result<(Vec<FailedRecord>, bool), Error> {
-    caller.feeds().failures(find(caller, text).await?.id, after, page_size(limit)?).await
+    let trigger = find(caller, text).await?;
+    let (records, has_more) = caller.feeds().failures(trigger.id, after, page_size(limit)?).await?;
+    if records.iter().any(FailedRecord::is_copy) {
+        authorize_items(caller, &trigger)?;
+    }
+    Ok((records, has_more))
 }
 
 pub async fn redrive(
@@ -396,7 +418,9 @@ pub async fn redrive(
     limit: u32,
     after: Option<&str>,
 ) -> Result<RedriveResult, Error> {
-    caller.feeds().redrive_trigger(find(caller, text).await?.id, after, page_size(limit)?).await
+    let trigger = find(caller, text).await?;
+    authorize_payloads(caller, &trigger)?;
+    caller.feeds().redrive_trigger(trigger.id, after, page_size(limit)?).await
 }
 
 pub async fn test(caller: &Guarded, text: &str) -> Result<Option<String>, Error> {

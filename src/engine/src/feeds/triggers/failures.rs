@@ -150,7 +150,7 @@ impl FailedRecord {
     }
 
     /// Whether the record stands for a copied item.
-    pub(super) fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         self.failure_id.ends_with(COPY_SUFFIX)
     }
 
