@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 use watertable_client::{
     Client, FailedRecord, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard,
 };
-use watertable_core::model::{TableName, id::TriggerId};
+use watertable_core::{
+    delivery::Filter,
+    model::{TableName, id::TriggerId},
+};
 
 use super::{
     Error, Global,
@@ -192,6 +195,21 @@ fn choose(triggers: &[Trigger], text: &str) -> Result<String, Error> {
     }
 }
 
+/// Warns of a filter on the writer if the table records no writers. A function that writes back would get its own writes.
+async fn warn_of_missing_writers(client: &Client, trigger: &Trigger) {
+    let filters = trigger.settings.as_ref().and_then(|settings| settings.filters.as_ref());
+    let filter = filters.and_then(|filters| Filter::parse(&filters.patterns).ok());
+    let table = TableName::parse(&trigger.table_name).ok();
+    let Some(table) = table.filter(|_| filter.is_some_and(|filter| filter.tests_member("writer"))) else {
+        return;
+    };
+    if client.describe_table(&table).await.is_ok_and(|described| !described.records_writers) {
+        eprintln!(
+            "warning: the filter tests the writer, but the table does not record writers: run `watertable stream writers {table} on`"
+        );
+    }
+}
+
 /// Says whether the function of a new trigger answers. It is no error if not: it may be started later.
 async fn try_function(client: &Client, trigger: &Trigger) {
     match client.test_trigger(&trigger.trigger_id).await {
@@ -230,6 +248,7 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
                 name: name.unwrap_or_default(),
             };
             let trigger = settings.with_failures_table(&client, client.create_trigger(&new)).await?;
+            warn_of_missing_writers(&client, &trigger).await;
             if !wait {
                 show(global.output, &trigger)?;
             }

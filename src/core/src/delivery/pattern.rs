@@ -92,6 +92,11 @@ impl Filter {
     pub fn needs_both_images(&self) -> bool {
         self.patterns.iter().any(Object::asks_what_changed)
     }
+
+    /// Whether a pattern tests the member of a record that has this name, such as `writer`.
+    pub fn tests_member(&self, name: &str) -> bool {
+        self.patterns.iter().any(|pattern| pattern.has_field(name))
+    }
 }
 
 fn parse(text: &str) -> Result<Object, String> {
@@ -338,6 +343,11 @@ impl Object {
         let inner: usize = self.objects().map(|(_, object)| object.fields_below()).sum();
         let choices: usize = self.choices.iter().flatten().map(Self::fields_below).sum();
         1 + self.fields.len() + inner + choices
+    }
+
+    fn has_field(&self, name: &str) -> bool {
+        self.fields.iter().any(|field| *field.name == *name)
+            || self.choices.iter().flatten().any(|choice| choice.has_field(name))
     }
 
     fn asks_what_changed(&self) -> bool {

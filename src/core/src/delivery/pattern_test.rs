@@ -237,3 +237,11 @@ fn only_what_speaks_of_one_list_is_multiplied_out() {
     assert_eq!(reason(&product("k")), wanted);
     assert!(parse_one(&product("j")).is_ok());
 }
+
+#[test]
+fn a_filter_knows_which_members_of_a_record_it_tests() {
+    let tests_writer = |pattern: &str| parse_one(pattern).expect(pattern).tests_member("writer");
+    assert!(tests_writer(r#"{"writer":{"name":["job"]}}"#));
+    assert!(tests_writer(r#"{"$or":[{"eventName":["INSERT"]},{"writer":{"name":["job"]}}]}"#));
+    assert!(!tests_writer(r#"{"dynamodb":{"NewImage":{"writer":{"S":["job"]}}}}"#));
+}

@@ -39,7 +39,7 @@ use self::{
 use super::{
     Error, Feeds, Lag, check_interval, is_at_risk, lock,
     progress::{checkpoint_holder, consumer_reader, decode_position},
-    triggers::{check_filter, find_streams},
+    triggers::{check_filter, find_streams, require_members},
 };
 use crate::node::{LOOKUPS_MAX, ReadTimeline};
 
@@ -218,6 +218,7 @@ impl Feeds {
         if options.is_exclusive {
             self.node.require_format(format::RESOLVED, "exclusive members of consumers")?;
         }
+        require_members(&self.node, &options.filter)?;
         let interval = check_interval(&self.node, options.resolved_interval_ms)?;
         if self.node.is_sidelined(self.node.id()) {
             // The member would soon be removed, after it has taken shards from the others.

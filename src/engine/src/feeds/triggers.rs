@@ -269,6 +269,7 @@ impl Feeds {
             self.node.require_format(format::WEBHOOKS, "times for outages, and client certificates")?;
         }
         function::client_identity(settings)?;
+        require_members(&self.node, &filter)?;
         view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))?;
         match &settings.on_failure {
             Some(Destination::Table(to)) if to == table => Err(Error::Invalid(format!(
@@ -482,6 +483,14 @@ pub(super) fn find_streams(
         return Err(Error::Invalid(why));
     };
     Ok((Streams::Since(stream.stream_ms), table.clone(), stream.view_type))
+}
+
+/// Checks that all nodes know the members that a filter tests. An older node would find that no record passes.
+pub(crate) fn require_members(node: &Node, filter: &Filter) -> Result<(), Error> {
+    if filter.tests_member("writer") || filter.tests_member("copied") {
+        node.require_format(format::WRITERS, "filters on the members writer and copied")?;
+    }
+    Ok(())
 }
 
 /// Checks that a stream shows the images that a filter compares.

@@ -136,6 +136,9 @@ pub async fn plan(
         (definition.stream, definition.expiry, definition.period_ms, definition.has_long_streams) =
             Default::default();
     }
+    if definition.options.records_writers {
+        caller.node().require_format(format::WRITERS, "restores of tables that record their writers")?;
+    }
     definition.options.tags.remove(FOLLOWER_TAG); // nothing would follow into the new table
     let mut actions = TARGET_ACTIONS.to_vec();
     actions.extend((!definition.options.tags.is_empty()).then_some("TagResource"));

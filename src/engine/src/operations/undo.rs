@@ -111,7 +111,7 @@ pub async fn begin(
     let arn = streams::authorize(caller, &request.stream_arn)?;
     let search = StreamSearch::open(node, &arn).await;
     let search = caller.authorize_stream(&arn).and(search)?;
-    let (selector, hash) = request.selection.bind(&search, &arn)?;
+    let (selector, hash) = request.selection.bind(caller, &search, &arn)?;
     let Extent { stretches, newest_ms, .. } = locate(&search, &request.selection, hash).await?;
     // A leader's clock may be ahead of this one.
     let now_ms = if newest_ms > caller.now_ms() { newest_ms } else { asked_ms };
