@@ -44,25 +44,38 @@ impl Measured {
     }
 }
 
-/// Measures paused triggers until the node stops.
+/// Measures paused triggers until the node stops. While deliveries wait for memory, it measures all triggers: such a delivery
+/// has read no record by which it would know its lag.
 pub(crate) async fn run(feeds: Feeds) {
     let mut watched = feeds.node.watch_catalog();
+    let mut pressure = feeds.state.trigger_memory.watch_pressure();
     loop {
         let catalog = feeds.node.catalog();
+        pressure.mark_unchanged();
+        let is_starved = feeds.state.trigger_memory.is_exhausted();
         let mut lags = BTreeMap::new();
-        for trigger in catalog.triggers.values().filter(|trigger| !trigger.enabled) {
+        for trigger in catalog.triggers.values().filter(|trigger| is_starved || !trigger.enabled) {
             let table = catalog.tables.get(&trigger.table);
-            if let Some(table) = table.filter(|table| is_measured_here(&feeds, &catalog, table)) {
+            if let Some(table) = table.filter(|table| is_starved || is_measured_here(&feeds, &catalog, table))
+            {
                 lags.insert(trigger.id, measure_if_due(&feeds, table, trigger).await);
             }
         }
         let has_series = !lags.is_empty();
         *lock(&feeds.state.paused_lags) = lags;
         tokio::time::sleep(TICK).await;
-        let has_work =
-            watched.wait_for(|catalog| has_series || catalog.triggers.values().any(|it| !it.enabled));
-        if has_work.await.is_err() {
-            return;
+        let has_work = async {
+            watched
+                .wait_for(|catalog| has_series || catalog.triggers.values().any(|trigger| !trigger.enabled))
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            biased;
+            is_running = has_work => if !is_running {
+                return;
+            },
+            _ = pressure.changed() => {}
         }
     }
 }

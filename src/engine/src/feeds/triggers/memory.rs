@@ -97,6 +97,16 @@ impl Budget {
         Account { budget: self.clone(), trigger, held: Reservation::default() }
     }
 
+    /// Whether a delivery has been waiting for the node's memory.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.node.is_tight() || self.backlogs.is_tight()
+    }
+
+    /// Changes when [`is_exhausted`](Self::is_exhausted) may have become true.
+    pub(crate) fn watch_pressure(&self) -> watch::Receiver<()> {
+        self.pressure.subscribe()
+    }
+
     /// How many bytes are reserved.
     pub(crate) fn reserved_bytes(&self) -> usize {
         self.node.bytes - self.node.free.available_permits()
@@ -163,13 +173,12 @@ impl Account {
         let holds_failing = self.held.failing.as_ref().is_some_and(|permit| permit.num_permits() > 0);
         let is_failing_pool_tight =
             (holds_failing || self.held.overdraft.is_some()) && self.budget.failing.is_tight();
-        let is_node_tight = self.budget.node.is_tight() || self.budget.backlogs.is_tight();
-        is_node_tight || self.trigger.is_tight() || is_failing_pool_tight
+        self.budget.is_exhausted() || self.trigger.is_tight() || is_failing_pool_tight
     }
 
     /// Changes when [`is_tight`](Self::is_tight) may have become true.
     pub(crate) fn watch_pressure(&self) -> watch::Receiver<()> {
-        self.budget.pressure.subscribe()
+        self.budget.watch_pressure()
     }
 
     /// Whether the delivery holds any memory.
