@@ -80,6 +80,8 @@ async fn thousands_of_records_are_given_up_at_once() {
         batch_size: Some(5000),
         maximum_batching_window_millis: Some(10_000),
         maximum_retry_attempts: Some(0),
+        // The function fails every call, which would count as an outage.
+        outage_millis: Some(0),
         on_failure: Some(format!("table:{failures}")),
         ..TriggerSettings::default()
     };

@@ -351,6 +351,8 @@ async fn what_is_given_up_after_a_timeout_is_told_with_its_records() {
     let settings = TriggerSettings {
         batch_size: Some(1),
         maximum_retry_attempts: Some(0),
+        // The function answers no call, which would count as an outage.
+        outage_millis: Some(0),
         timeout_millis: Some(1000),
         on_failure: Some(destination.url.clone()),
         ..TriggerSettings::default()

@@ -598,6 +598,9 @@ impl Lane {
         let is_excused = self.note_outage(&verdict, now_ms);
         match verdict {
             Verdict::Delivered { state } => {
+                // The webhook's limit may have been a passing mistake, so batches slowly grow again.
+                self.batch_bytes_max =
+                    BATCH_BYTES_MAX.min(self.batch_bytes_max + self.batch_bytes_max / 64 + 1);
                 self.remove_batch(count, now_ms);
                 self.update_window(state);
             }
@@ -692,6 +695,10 @@ impl Lane {
             }
         } else {
             self.remove(count);
+        }
+        if self.records.is_empty() {
+            // No call will show when this outage ends, so the next failure begins another.
+            self.outage_since_ms = None;
         }
     }
 
