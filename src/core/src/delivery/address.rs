@@ -11,6 +11,8 @@ use super::InvokeProtocol;
 const MARKER: &str = "~hidden~";
 /// The fewest letters and digits in a row that may be a token.
 const TOKEN_LEN_MIN: usize = 16;
+/// A run of this many lower-case letters is taken for a token, too.
+const WORD_LEN_MAX: usize = 20;
 /// Shorter secrets are not looked for in other texts, where they would match by chance.
 const SEARCHED_LEN_MIN: usize = 6;
 
@@ -81,8 +83,17 @@ fn looks_like_token(part: &str) -> bool {
     let is_random = |run: &str| {
         let has_digit = run.bytes().any(|byte| byte.is_ascii_digit());
         let capitals = run.bytes().filter(u8::is_ascii_uppercase).count();
-        run.len() >= TOKEN_LEN_MIN && (has_digit || 4 * capitals >= run.len())
+        run.len() >= WORD_LEN_MAX && capitals == 0
+            || run.len() >= TOKEN_LEN_MIN && (has_digit || 4 * capitals >= run.len())
     };
+    // In base64 for URLs, `-` and `_` interrupt the runs.
+    let count = |class: fn(&u8) -> bool| part.bytes().filter(class).count();
+    let (capitals, digits) = (count(u8::is_ascii_uppercase), count(u8::is_ascii_digit));
+    let is_mixed =
+        count(u8::is_ascii_lowercase) > 0 && (5 * capitals >= part.len() || (capitals > 1 && digits > 0));
+    if part.len() >= WORD_LEN_MAX && is_mixed {
+        return true;
+    }
     let lengths: Vec<usize> = runs().map(str::len).collect();
     runs().any(is_random) || lengths.windows(5).any(|lengths| lengths == [8, 4, 4, 4, 12])
 }
@@ -111,6 +122,8 @@ mod tests {
             ("https://example.com/services/T01/B02/qT7xw0LmZp4RkV9sYb2NcE8u", "qT7xw0LmZp4RkV9sYb2NcE8u"),
             ("https://example.com/qTxwLmZpRkVsYbNcEuAh/send", "qTxwLmZpRkVsYbNcEuAh"),
             ("https://example.com/in/3f2b8c1e-77aa-4c0d-9e21-5b6d7e8f9a0b", "5b6d7e8f9a0b"),
+            ("https://example.com/h/kq3Zt-x9Lm_2wRvB7ns-Qa", "2wRvB7ns"),
+            ("https://example.com/h/qwzkfjdhsmxncbvlapoeirut", "qwzkfjdh"),
         ] {
             let shown = shown_address(url);
             assert!(shown.starts_with("https://example.com") && has_hidden_parts(&shown), "{shown}");
