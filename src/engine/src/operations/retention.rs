@@ -119,7 +119,13 @@ impl RetentionChange {
             consumers::list(caller, name),
             triggers::of_table(caller, table.id)
         );
-        let oldest_ms = self.oldest_ms(kept);
+        // Only a restored reader sees the changes that are due for it.
+        let of_triggers = triggers.iter().flat_map(|trigger| &trigger.shards).map(|shard| shard.lag);
+        let of_consumers =
+            consumers.iter().flatten().flat_map(|consumer| &consumer.shards).map(|shard| shard.lag);
+        let unread_ms =
+            of_triggers.chain(of_consumers).filter(|lag| !lag.has_gap).filter_map(|lag| lag.age_ms).max();
+        let oldest_ms = self.oldest_ms(kept).max(unread_ms.unwrap_or(0));
         if oldest_ms <= retention_ms {
             return Ok(());
         }
