@@ -215,6 +215,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
         Err(error) if error.code() == Code::Unimplemented => plan_for_earlier_node(client, &query).await?,
         plan => plan?,
     };
+    service::pass_over_failure_tables(&mut plan);
     let mut notes = service::notes_on_plan(&plan, tables.is_empty(), request.with_keys);
     if request.with_triggers {
         notes.extend(service::add_failure_tables(client, request, &query, &mut plan).await?);
@@ -281,7 +282,7 @@ impl Plan {
         let mut notes = Vec::new();
         if request.with_triggers {
             notes.push(
-                "a backup has one table, so the failure tables of its triggers are not restored".to_owned(),
+                "a backup has one table, so the failure tables of its triggers are not restored. `watertable trigger update NAME --on-failure table:TABLE` creates one that is missing".to_owned(),
             );
         }
         if !own && !request.with_keys {
@@ -516,11 +517,11 @@ fn report(output: Output, request: &Request, plan: &Plan, outcome: &Outcome) -> 
 fn print_restore(restore: &Restore, is_earlier: bool) -> Result<(), Error> {
     let Restore { target_table_name: target, source_table_name: source, items, time_ms, .. } = restore;
     if is_earlier {
-        print_line(&format!("table {target} was restored earlier, and is left as it is"))?;
-    } else {
-        let items = counted(*items, "item");
-        print_line(&format!("table {target} has the {items} of {source} at {}", format_rfc3339(*time_ms)))?;
+        // Its triggers and consumers may have been changed since.
+        return Ok(print_line(&format!("table {target} was restored earlier, and is left as it is"))?);
     }
+    let items = counted(*items, "item");
+    print_line(&format!("table {target} has the {items} of {source} at {}", format_rfc3339(*time_ms)))?;
     for name in &restore.triggers {
         print_line(&format!(
             "  trigger {name} is restored, and paused until `watertable trigger resume {name}`"

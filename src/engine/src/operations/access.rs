@@ -170,7 +170,7 @@ pub async fn restore_keys(caller: &Guarded, from: &str) -> Result<RestoredKeys, 
         {
             restored
                 .notes
-                .push(format!("access key {former} is restored as {name}, because its name is taken"));
+                .push(format!("access key {former} is restored as {name}, because its name is taken. Filters on its writes need the new name"));
         }
         restored.keys.push(name.unwrap_or(id));
     }

@@ -17,6 +17,14 @@ fn unplanned_failure_tables(plan: &RestorePlan) -> BTreeSet<String> {
     names.filter(|name| !is_planned(name)).cloned().collect()
 }
 
+/// A failure table gets point-in-time recovery by itself, later than its trigger's table. A restore of an earlier moment does not
+/// fail for lack of it.
+pub(super) fn pass_over_failure_tables(plan: &mut RestorePlan) {
+    let failure_tables = unplanned_failure_tables(plan);
+    let left_out = plan.left_out.extract_if(.., |table| failure_tables.contains(&table.table_name));
+    plan.passed_over.extend(left_out);
+}
+
 async fn exists(client: &Client, table: &TableName) -> Result<bool, Error> {
     match client.describe_table(table).await {
         Ok(_) => Ok(true),

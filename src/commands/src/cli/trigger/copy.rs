@@ -41,6 +41,19 @@ pub(super) async fn wait(output: Output, client: &Client, id: &str) -> Result<Tr
         let is_known = trigger.shards.iter().all(|shard| shard.lag_millis.is_some());
         if is_known && !is_running(&trigger) {
             bar.finish_and_clear();
+            let retries = trigger.settings.as_ref().and_then(|settings| settings.maximum_retry_attempts);
+            let may_give_up = retries.is_some_and(|retries| retries >= 0);
+            if may_give_up && trigger.last_result.starts_with("PROBLEM") {
+                let result = trigger.last_result.escape_debug();
+                return Err(Error::Negative(format!(
+                    "the copy has ended, but the function has not accepted all of it: {result}"
+                )));
+            }
+            if may_give_up && !shown_result.is_empty() {
+                eprintln!(
+                    "warning: the function has failed during the copy, so some items may have been given up"
+                );
+            }
             return Ok(trigger);
         }
         if !trigger.enabled {

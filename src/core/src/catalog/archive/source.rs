@@ -102,9 +102,14 @@ pub fn cluster_of(folder: &str) -> &str {
     id.split('.').next().unwrap_or(id)
 }
 
-/// The newest of some folders that `from` names: by the id of their cluster, or by its own name.
+/// Whether `from` is the name of a folder, or the id of its cluster. The id may have the suffix of a recovery.
+fn is_named(folder: &str, from: &str) -> bool {
+    from == folder || from == cluster_of(folder) || folder.rsplit_once('-').is_some_and(|(id, _)| id == from)
+}
+
+/// The newest of some folders that `from` names.
 pub fn newest_folder<'a>(archive: &Archive, folders: &'a [String], from: &str) -> Option<&'a String> {
-    let named = folders.iter().filter(|folder| *folder == from || cluster_of(folder) == from);
+    let named = folders.iter().filter(|folder| is_named(folder, from));
     named.max_by_key(|folder| rank_of(archive, folder))
 }
 
@@ -211,8 +216,7 @@ impl Catalog {
         let is_certain =
             query.window.is_some() || (!query.keeps_names && sources.as_ref().is_ok_and(is_in_use_here));
         let matters = |folder: &&String| {
-            folder.is_empty()
-                || query.from.as_ref().is_none_or(|from| from == *folder || from == cluster_of(folder))
+            folder.is_empty() || query.from.as_ref().is_none_or(|from| is_named(folder, from))
         };
         match query.unreadable.iter().find(|(folder, _)| matters(folder)).filter(|_| !is_certain) {
             Some((_, why)) => Err(NoSource::Unreadable(ArchiveFault::RecoveryUnavailable.with(format!(
@@ -229,10 +233,7 @@ impl Catalog {
         let meant = archive.histories.iter().filter(|(id, history)| {
             history.recovery.is_some()
                 && (query.tables.is_empty() || query.tables.contains(&history.definition.name))
-                && query
-                    .from
-                    .as_ref()
-                    .is_none_or(|it| *it == history.folder || it == cluster_of(&history.folder))
+                && query.from.as_ref().is_none_or(|from| is_named(&history.folder, from))
                 && query.window.is_none_or(|window| window == **id)
         });
         // A plan may come from a node whose clock is ahead.
@@ -458,7 +459,7 @@ impl Latest {
         let folders =
             archive.histories.values().map(|it| &it.folder).chain([&archive.folder]).filter(|folder| {
                 newest.first().is_some_and(|it| it.cluster() == cluster_of(folder))
-                    && query.from.as_ref().is_none_or(|from| from == *folder || from == cluster_of(folder))
+                    && query.from.as_ref().is_none_or(|from| is_named(folder, from))
             });
         let rank = folders.map(|folder| rank_of(archive, folder)).max().unwrap_or(0);
         let is_current = |it: &&&Candidate| it.history.end.is_none() && it.rank == rank;

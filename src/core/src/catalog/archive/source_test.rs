@@ -284,6 +284,7 @@ fn a_table_that_was_being_copied_anew_is_named() {
         .with("live.5a-9", "large", 101..=0, None)
         .with("live.5a-9", "small", 101..=110, None);
     assert_eq!(scene.restore(""), "small of live.5a-9 at 110, dropped FAILS, large FAILS");
+    assert_eq!(scene.restore("small --from=live.5a"), "small of live.5a-9 at 110");
     scene.assert_refuses("large", &["not completed", "--from live-1 has large"]);
     scene.assert_refuses("dropped", &["latest state is not in the archive"]);
     assert_eq!(scene.restore("large small --from=live-1"), "large of live-1 at 100, small of live-1 at 100");
