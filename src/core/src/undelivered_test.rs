@@ -347,8 +347,8 @@ fn a_checkpoint_that_is_repeated_for_the_archive_counts() {
     let mut scene = Scene::new(&[PARENT]);
     scene.consumer(1, ShardPosition::At(at(1))).transactions = true;
     scene.write(PARENT, 950, "abc");
-    let known = Control::KnownCheckpoints(vec![consumer_checkpoint(PARENT, 3, 1)]);
-    scene.log(PARENT, encode_control(1, 960, &known));
+    let known = Control::KnownCheckpoints { as_of_ms: 950, known: vec![consumer_checkpoint(PARENT, 3, 1)] };
+    scene.log(PARENT, encode_control(1, MOMENT_MS + 1, &known));
     assert_eq!(scene.due_for(0), "c");
 }
 

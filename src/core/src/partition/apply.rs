@@ -398,7 +398,7 @@ impl State {
                 }
                 ApplyOutcome::Shards
             }
-            Control::Stamp { .. } | Control::Due(_) | Control::KnownCheckpoints(_) => ApplyOutcome::Items,
+            Control::Stamp { .. } | Control::Due(_) | Control::KnownCheckpoints { .. } => ApplyOutcome::Items,
             Control::DeleteTable { cluster_id } => {
                 self.deleted_in = Some(cluster_id);
                 ApplyOutcome::Items

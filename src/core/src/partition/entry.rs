@@ -177,7 +177,12 @@ pub enum Control {
     Due(DueChanges),
     /// Repeats the stored checkpoints for the archive, whose chunks lack those from before its beginning. It changes nothing.
     /// Since format 17.
-    KnownCheckpoints(Vec<(ReaderId, Checkpoint)>),
+    KnownCheckpoints {
+        /// They were stored by the entry with this stamp, or by earlier ones.
+        as_of_ms: u64,
+        /// The checkpoints.
+        known: Vec<(ReaderId, Checkpoint)>,
+    },
 }
 
 impl Control {
@@ -499,8 +504,8 @@ impl Entry {
                 progress.iter().filter_map(|(reader, checkpoint)| Some((*reader, checkpoint.as_ref()?)));
             return stored.map(|(reader, checkpoint)| (reader, checkpoint, self.now_ms)).collect();
         }
-        if let Body::Control(Control::KnownCheckpoints(known)) = &self.body {
-            return known.iter().map(|(reader, checkpoint)| (*reader, checkpoint, self.now_ms)).collect();
+        if let Body::Control(Control::KnownCheckpoints { as_of_ms, known }) = &self.body {
+            return known.iter().map(|(reader, checkpoint)| (*reader, checkpoint, *as_of_ms)).collect();
         }
         let time_ms = |reader: ReaderId| {
             let committed = self.side_effects.readers_committed_ms.iter().rfind(|(of, _)| *of == reader);

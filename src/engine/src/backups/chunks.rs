@@ -90,11 +90,13 @@ async fn repeat_checkpoints(Upload { node, replica, start, repeated, .. }: &Uplo
         return;
     }
     let stored = replica.readers.borrow().clone();
+    let as_of_ms = replica.state.borrow().now_ms;
     let known: Vec<_> =
         stored.iter().filter_map(|reader| Some((reader, stored.get(reader)?.clone()))).collect();
     let is_done = known.is_empty()
         || matches!(
-            timeout(STAMP_TIMEOUT, replica.propose_control(Control::KnownCheckpoints(known))).await,
+            timeout(STAMP_TIMEOUT, replica.propose_control(Control::KnownCheckpoints { as_of_ms, known }))
+                .await,
             Ok(Ok(_))
         );
     if is_done {

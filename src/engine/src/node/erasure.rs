@@ -96,7 +96,7 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
         Control::Progress(_)
         | Control::BackfillExpiry { .. }
         | Control::Due(_)
-        | Control::KnownCheckpoints(_) => true,
+        | Control::KnownCheckpoints { .. } => true,
         Control::OpenShard { .. }
         | Control::CloseShard { .. }
         | Control::Trim { .. }

@@ -666,7 +666,7 @@ fn frees_space(control: &Control) -> bool {
         | Control::Indexes(_)
         | Control::BackfillExpiry { .. }
         | Control::Due(_)
-        | Control::KnownCheckpoints(_) => false,
+        | Control::KnownCheckpoints { .. } => false,
         Control::Split { .. } | Control::Recount(_) | Control::Rollover | Control::Stamp { .. } => false,
     }
 }
