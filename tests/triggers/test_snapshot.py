@@ -332,6 +332,37 @@ def test_a_snapshot_needs_the_right_to_scan(closed_node, hook, tmp_path):
     node.run("trigger", "resume", "items", key=scanner)
     hook.wait_for("anna")
 
+    hook.respond = lambda call: 500 if call.records else 200
+    failing = table.create_trigger(
+        f"{hook.origin}/failing", "--retries", "0", "--on-failure", "table:failures", *FROM_SNAPSHOT
+    )
+    failing.wait_for_failures(1)
+    assert "dynamodb:Scan" in failing.run("failures", key=reader, code=2)
+    assert "dynamodb:Scan" in failing.run("redrive", key=reader, code=2)
+    assert "anna" in failing.run("failures", "--output", "json", key=scanner)
+
+
+def test_a_copy_stays_in_order_if_the_stream_is_turned_off_and_on(node, table, hook):
+    table.put("anna", version=1)
+    trigger = table.create_trigger(hook.url, "--paused", *FROM_SNAPSHOT)
+    node.run("stream", "disable", table.name)
+    node.run("stream", "enable", table.name)
+    table.put("anna", version=2)
+    table.put("anna", version=3)
+    trigger.run("resume")
+    hook.wait_for("anna")
+    table.put("last")
+    hook.wait_for("last")
+    of_anna = [record for record in hook.accepted() if key_of(record) == "anna"]
+    assert [record["dynamodb"]["NewImage"]["version"]["S"] for record in of_anna] == ["3"]
+
+
+def test_waiting_for_a_copy_fails_if_the_items_were_given_up(node, table, hook):
+    table.put("anna")
+    hook.respond = lambda call: 500 if call.records else 200
+    create = ["trigger", "create", table.name, hook.url, "--retries", "0", "--wait"]
+    assert "has not accepted" in node.run(*create, *FROM_SNAPSHOT, code=1)
+
 
 def test_a_snapshot_is_refused_with_a_tumbling_window(node, table, hook):
     refusal = "a trigger with a tumbling window cannot start from a snapshot"

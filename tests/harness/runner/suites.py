@@ -326,7 +326,7 @@ UNITS = [
     *security(),
     *grpc(),
     whole("commands"),
-    *parts("backups", ["backups", "exports", "audits", "triggers", "keys", "omissions", "sources"]),
+    *parts("backups", ["backups", "exports", "audits", "triggers", "keys", "omissions", "positions", "sources"]),
     Unit(
         "backups/consumers",
         lambda _: [tools.python_with_client(), "-m", "pytest", "-q", TESTS / "backups" / "test_consumers.py"],

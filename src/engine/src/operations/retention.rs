@@ -31,7 +31,7 @@ pub struct RetentionChange {
     pub trims: Option<(u64, u64)>,
     /// The consumers that have not acknowledged all of these.
     pub consumers: Vec<String>,
-    /// The ids of the triggers that have not delivered all of them. An id that the caller may not see is [`HIDDEN`].
+    /// The ids of the triggers that have not delivered all of them. An id that the caller may not see is "(hidden)".
     pub triggers: Vec<String>,
     /// False if some shards did not respond in time: there may be more.
     pub is_complete: bool,
