@@ -266,6 +266,11 @@ async fn called(
     let event: Value = serde_json::from_slice(&body).expect("an event is JSON");
     let records = received(function.table, &event);
     let count = records.len();
+    if count == 0 {
+        // The trigger asks whether the function is down. While there are faults, it is so in every fourth second.
+        let is_down = function.shared.stage() == Stage::Acting && (at / 1_000_000).is_multiple_of(4);
+        return (if is_down { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }, String::new());
+    }
     let name = headers["x-watertable-batch"].to_str().expect("a name is text");
     let batch = function.plan.counts_by_name().then(|| name.to_owned());
     let fine = (StatusCode::OK, String::new());
