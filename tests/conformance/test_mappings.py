@@ -15,6 +15,11 @@ INVALID = "InvalidParameterValueException"
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}")
 
 
+def unique_address():
+    # A longer path would look like a token, which descriptions hide.
+    return f"http://127.0.0.1:9/{dynamo.unique()[:12]}"
+
+
 @pytest.fixture(scope="session")
 def functions():
     return dynamo.client("lambda")
@@ -66,7 +71,7 @@ def create(functions, fed):
 
     def create(**more):
         parameters = {
-            "FunctionName": f"http://127.0.0.1:9/{dynamo.unique()}",
+            "FunctionName": unique_address(),
             "EventSourceArn": fed.stream,
             "StartingPosition": "LATEST",
             "Enabled": False,
@@ -97,7 +102,7 @@ def refused(call, code, *fragments, status=400):
 
 
 def test_4_1_a_mapping_is_told_with_its_defaults(create, fed):
-    name = f"http://127.0.0.1:9/{dynamo.unique()}"
+    name = unique_address()
     mapping = create(FunctionName=name, Enabled=True)
     assert UUID.fullmatch(mapping.pop("UUID"))
     assert ":event-source-mapping:" in mapping.pop("EventSourceMappingArn")
@@ -161,7 +166,7 @@ def test_4_1_what_is_wrong_is_refused(create, wrong, code, fragment):
 
 
 def test_4_1_a_stream_feeds_a_function_once(create, fed):
-    name = f"http://127.0.0.1:9/{dynamo.unique()}"
+    name = unique_address()
     uuid = create(FunctionName=name)["UUID"]
     refusal = refused(lambda: create(FunctionName=name), "ResourceConflictException", status=409)
     assert refusal.message == (
@@ -178,7 +183,7 @@ def test_4_1_mappings_are_listed_page_by_page(create, functions, fed):
     pages = [page["EventSourceMappings"] for page in pages]
     assert all(len(page) <= 2 for page in pages)
     assert made <= {mapping["UUID"] for page in pages for mapping in page}
-    name = f"http://127.0.0.1:9/{dynamo.unique()}"
+    name = unique_address()
     uuid = create(FunctionName=name)["UUID"]
     found = functions.list_event_source_mappings(FunctionName=name)["EventSourceMappings"]
     assert [mapping["UUID"] for mapping in found] == [uuid]
