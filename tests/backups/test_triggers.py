@@ -38,6 +38,7 @@ def discard_waiting_users(site, function):
     site.sign_up(WAITING + EARLY)
     function.wait_for(EARLY)
     function.rejected_users = set()
+    until("the failure table has point-in-time recovery", lambda: site.json("backup", "list", "failures")["windows"])
 
 
 def replace(site, new_site, function):
