@@ -17,6 +17,8 @@ const TOLERANCES: Weight = [0.02, 0.1, 0.25];
 const REASONS: [Reason; 3] = [Reason::Count, Reason::Size, Reason::Load];
 /// The least by which a step lowers the imbalance. Evening out a difference of two replicas gives 2.
 const GAIN_MIN: f64 = 0.5;
+/// By how much the loads of two nodes may drift apart through noise, as a part of the average.
+const LOAD_NOISE: f64 = 0.05;
 /// Among equally good steps, this prefers small partitions, and tables of which the target has few.
 const TIE_BREAK: f64 = 1e-3;
 
@@ -57,6 +59,14 @@ impl Goal {
             let both = |moved: f64| self.imbalance(at, from[at] - moved) + self.imbalance(at, to[at] + moved);
             both(0.0) - both(weight[at])
         })
+    }
+
+    /// How much more a step must gain if it trades load against number or size. Otherwise noise in the loads would make the
+    /// opposite step worthwhile a moment later.
+    fn noise_margin(&self, gains: Weight, weight: Weight) -> f64 {
+        let [number, size, load] = gains;
+        let is_trade = load * (number + size) < 0.0;
+        if is_trade { 2.0 * weight[2] * LOAD_NOISE * self.mean[2] } else { 0.0 }
     }
 
     /// The most that any step from one node to another can gain.
@@ -143,7 +153,9 @@ impl<'a> Model<'a> {
             let gain: f64 = gains.iter().sum();
             let mut count = |node| tables.of(self, node).get(&partition.table).copied().unwrap_or(0);
             let score = gain + TIE_BREAK * (f64::from(count(from) - count(to)) - weight[1]);
-            if gain >= GAIN_MIN && best.is_none_or(|(best, ..)| score > best) {
+            if gain >= GAIN_MIN + goal.noise_margin(gains, weight)
+                && best.is_none_or(|(best, ..)| score > best)
+            {
                 best = Some((score, partition, gains));
             }
         }
