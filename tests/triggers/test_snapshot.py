@@ -259,7 +259,8 @@ def test_filters_apply_to_copied_items(table, hook, pattern, expected):
 def test_failed_items_and_changes_have_ids_of_their_own_and_are_redriven(table, hook):
     table.put("anna", "ben", "cleo")
     hook.respond = lambda call: 500 if call.records else 200
-    trigger = table.create_trigger(hook.url, *FROM_SNAPSHOT, "--wait", "--retries", 0, *failure_table())
+    trigger = table.create_trigger(hook.url, *FROM_SNAPSHOT, "--retries", 0, *failure_table())
+    trigger.wait_until_idle()
     table.put("cleo", plan="paid")
 
     failures = trigger.wait_for_failures(4)

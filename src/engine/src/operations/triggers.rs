@@ -130,14 +130,6 @@ pub async fn change(
             "the trigger has headers: for another host, give them again, or remove them".to_owned(),
         ));
     }
-    if to.tumbling_ms > 0
-        && trigger.has_items_to_copy()
-        && caller.feeds().with_progress(trigger.clone()).await.has_items_to_copy()
-    {
-        return Err(Error::Invalid(
-            "a trigger cannot have a tumbling window until its copy is complete".to_owned(),
-        ));
-    }
     // Items that are still to be copied would go to the new address.
     if (target.is_some() || to.on_failure != trigger.settings.on_failure)
         && trigger.has_items_to_copy()
