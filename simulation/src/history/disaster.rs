@@ -37,7 +37,7 @@ pub enum Resumed {
     Continued(Option<String>),
 }
 
-/// A saved position that was tried after the recovery.
+/// A saved position, and the result of reading from it after the recovery.
 #[derive(Clone, Debug)]
 pub struct Bookmark {
     /// The last record before the position.

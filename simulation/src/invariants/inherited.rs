@@ -17,7 +17,8 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
             let due = by_item(source.iter().filter(|record| record.committed_ms <= *time_ms));
             let got = by_item(received.iter());
             if let Some(key) = due.keys().chain(got.keys()).find(|key| due.get(*key) != got.get(*key)) {
-                let (due, got) = (due.get(key), got.get(key));
+                let due = due.get(key);
+                let got = got.get(key);
                 return Err(format!(
                     "after a restore to {time_ms}, {due:?} were due for item {key}, but {got:?} came"
                 ));

@@ -18,8 +18,9 @@ impl Plan {
     fn of_lost_majority(seed: u64) -> Self {
         let mut random = Random::new(seed, "of lost majority");
         let survivor = random.below(3) as usize;
+        let at_ms = OPENING_MS + random.below(1_500);
         // The longer the survivor is cut off, the more it lacks.
-        let (at_ms, for_ms) = (OPENING_MS + random.below(1_500), *random.pick(&[30, 1_500, 3_000, 3_000]));
+        let for_ms = *random.pick(&[30, 1_500, 3_000, 3_000]);
         let mut faults = vec![Fault { at_ms, for_ms, kind: FaultKind::MajorityLost { survivor } }];
         if random.percent(50) {
             let kind = FaultKind::PowerLoss { node: survivor, seed: random.next() };

@@ -29,7 +29,8 @@ pub async fn inherit(mut cast: Cast, partitions: u32) {
 }
 
 async fn live(cast: &mut Cast, partitions: u32) -> Option<()> {
-    let (shared, seed) = (cast.shared.clone(), cast.seed);
+    let shared = cast.shared.clone();
+    let seed = cast.seed;
     let client = shared.client(seed);
     let arn = create(&shared, &client, partitions).await?;
     prepare(&shared, &client).await?;

@@ -39,7 +39,8 @@ pub async fn watch(cast: Cast, partitions: u32, survivor: usize) {
 }
 
 async fn live(cast: &Cast, partitions: u32, survivor: usize, target: String) -> Option<()> {
-    let (shared, client) = (&cast.shared, cast.shared.client(cast.seed));
+    let shared = &cast.shared;
+    let client = shared.client(cast.seed);
     let arn = create(shared, &client, partitions).await?;
     let starting_position = StartingPosition::TrimHorizon.into();
     let trigger =
@@ -76,7 +77,8 @@ async fn live(cast: &Cast, partitions: u32, survivor: usize, target: String) -> 
 /// after each page.
 async fn read(shared: &Shared, seed: u64, arn: &str, shard: &str) -> Vec<Saved> {
     let mut iterators = Iterators::new(shared, seed);
-    let (mut saved, mut next) = (Vec::new(), None);
+    let mut saved = Vec::new();
+    let mut next = None;
     while shared.stage() == Stage::Acting {
         tokio::time::sleep(AGAIN).await;
         if next.is_none() {
