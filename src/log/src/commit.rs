@@ -101,7 +101,9 @@ impl Writer {
                 if hard.last.is_none_or(|last| last.index < floor.index) {
                     hard.last = Some(floor);
                 }
-                cell.lock().index.trim(floor.index, left);
+                let mut group = cell.lock();
+                group.durable_floor = Some(floor);
+                group.index.trim(floor.index, left);
             }
             Action::Lane(lane) => {
                 hard.lane = lane;

@@ -51,6 +51,8 @@ pub(super) struct Cell {
 pub(super) struct Group {
     /// As submitted.
     pub hard: Hard,
+    /// The floor on the disk. A full disk can refuse a trim, and the submitted floor then goes back to this one.
+    pub durable_floor: Option<Position>,
     /// The group was removed: callers that still hold this cell must look the group up again.
     pub removed: bool,
     /// Counts truncations and resets. An append submitted before one must not mark entries submitted after it as
@@ -66,7 +68,7 @@ pub(super) struct Group {
 
 impl Cell {
     pub(crate) fn new(id: GroupId, hard: Hard, index: Index) -> Arc<Self> {
-        let group = Group { hard, index, ..Group::default() };
+        let group = Group { durable_floor: hard.floor, hard, index, ..Group::default() };
         Arc::new(Self { id, group: Mutex::new(group) })
     }
 

@@ -101,7 +101,8 @@ impl Log {
     }
 
     /// Moves the floor: drops everything up to and including `upto`. That may be beyond the last entry, when a
-    /// snapshot was installed: the log is then empty and continues behind the floor. The floor never moves back.
+    /// snapshot was installed: the log is then empty and continues behind the floor. A durable floor never
+    /// moves back.
     ///
     /// # Panics
     /// If the log has an entry of another term at that index.
@@ -121,6 +122,11 @@ impl Log {
             tail_bytes.fetch_sub(group.tail.drop_below(upto.index + 1), Ordering::Relaxed);
             Action::Floor(upto)
         });
+    }
+
+    /// The floor that is on the disk. The floor in [`state`](Self::state) includes trims that a full disk may still refuse.
+    pub fn durable_floor(&self, group: GroupId) -> Option<Position> {
+        self.0.shared.cell(group)?.lock().durable_floor
     }
 
     /// Sends the group's later entries to `lane`. Existing entries stay where they are.

@@ -2,6 +2,9 @@
 //! nor do its applied index, the floor of its log, and the trim horizon, which is replicated and only moves forward.
 //! The same holds for the term in which the catalog knows the leader of a partition.
 //!
+//! A trim has happened once it is on the disk. Until then a full disk can refuse it, and its caller gets an error. So the floor that
+//! must not go back is the durable one, and the floor that callers see is never below it.
+//!
 //! In a crash, all of them may go back a little: a term may not have been saved yet, and items not flushed. But a term
 //! that was reported as saved is never lost: the member may have voted in it. And a replica that has gone back answers no
 //! reads until it has caught up (`Replica::is_level`): a client that asks one node never sees an item get older.
@@ -63,7 +66,7 @@ impl Newest {
                 term: member.status.term,
                 reported: leader.map_or(0, |(_, term)| term),
                 applied: index(member.status.applied),
-                floor: index(member.floor),
+                floor: index(member.durable_floor),
                 trimmed: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
                 shown: if member.is_readable { applied } else { before.shown },
             };
@@ -78,6 +81,7 @@ impl Newest {
                 ("term in the catalog", before.reported, now.reported, same_life && leader.is_some()),
                 ("applied index", before.applied, now.applied, same_life),
                 ("floor", before.floor, now.floor, same_life),
+                ("floor that callers see", now.floor, index(member.floor), true),
                 ("trim horizon", before.trimmed, now.trimmed, same_life),
                 ("shown state", before.shown, now.shown, true),
             ];

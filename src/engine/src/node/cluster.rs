@@ -374,6 +374,8 @@ pub struct MemberState {
     pub is_readable: bool,
     /// The last position cut from its log.
     pub floor: Option<Position>,
+    /// The same, without trims that are not on the disk yet.
+    pub durable_floor: Option<Position>,
     /// The last position in its log.
     pub last: Option<Position>,
     /// How long its table keeps records, ms; 0: this node knows no such table.
@@ -419,6 +421,7 @@ impl Node {
             is_serving: false,
             is_readable: false,
             floor: state.as_ref().and_then(|state| state.floor),
+            durable_floor: self.shared.log.durable_floor(group.id()),
             last: state.and_then(|state| state.last),
             retention_ms: 0,
             published: None,
