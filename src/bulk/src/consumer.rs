@@ -421,8 +421,11 @@ fn risk(consumer: &Consumer) -> String {
 
 fn print(output: Output, form: Form, batch: &ConsumedBatch) -> Result<(), Error> {
     if batch.gap {
+        eprintln!("{}: changes before these were trimmed, or made while the stream was off", batch.shard_id);
+    }
+    if batch.recovered {
         eprintln!(
-            "{}: changes before these were trimmed, made while the stream was off, or may be lost in a recovery",
+            "{}: the partition was recovered, so changes that this consumer got earlier may be lost",
             batch.shard_id
         );
     }

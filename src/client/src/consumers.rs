@@ -83,9 +83,12 @@ pub struct ConsumedBatch {
     /// Whether the shard is closed and ends with this batch.
     pub shard_end: bool,
     /// Whether the consumer may have missed changes before this batch: they were trimmed before they could be sent, or
-    /// the stream of the table was off for a while. It is also set after a recovery, which may have lost changes that the
-    /// consumer had got.
+    /// the stream of the table was off for a while. It is also set if a recovery has lost changes that the
+    /// consumer is known to have got.
     pub gap: bool,
+    /// Whether the shard's partition was recovered since the last batch. Changes that the consumer had got may be lost, so
+    /// a copy that the program keeps may differ from the table.
+    pub recovered: bool,
     /// Whether these records are older than half the retention of the stream.
     pub at_risk: bool,
     /// The position of the consumer after this batch, if `OpenConsumer::positions` asked for it.
@@ -110,6 +113,7 @@ impl ConsumedBatch {
             copy_end: batch.copy_end,
             shard_end: batch.shard_end,
             gap: batch.gap,
+            recovered: batch.recovered,
             at_risk: batch.at_risk,
             position: batch.position,
             resolved_ms: batch.resolved.map(|resolved| resolved.time_millis),
@@ -254,8 +258,11 @@ impl Consumption {
     }
 
     async fn processed(&mut self, batch: &ConsumedBatch, committed: bool) {
-        let has_content =
-            !batch.records.is_empty() || !batch.copied.is_empty() || batch.gap || batch.copy_end;
+        let has_content = !batch.records.is_empty()
+            || !batch.copied.is_empty()
+            || batch.gap
+            || batch.recovered
+            || batch.copy_end;
         if let Some(link) = self.link_of(batch).filter(|_| has_content) {
             link.acknowledge(v1::Acknowledge {
                 shard_id: batch.shard_id.clone(),

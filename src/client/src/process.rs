@@ -64,7 +64,7 @@ pub enum ProcessError {
     Client(#[from] Error),
     /// The consumer has missed changes: they were trimmed, or the stream was off. Or a recovery may have lost changes that it
     /// had got.
-    #[error("the consumer has missed changes; `skip_gaps` goes on")]
+    #[error("the consumer has missed changes, or a recovery may have lost some; `skip_gaps` goes on")]
     Gap,
     /// A handler has failed, and `on_error` has decided to stop.
     #[error("the handler has failed: {0}")]
@@ -241,7 +241,9 @@ impl Processor {
         match message {
             Ok(Some(Response::Opened(opened))) => self.on_opened(member, &opened).await,
             Ok(Some(Response::Assigned(_) | Response::Revoked(_))) => Ok(Step::Wait),
-            Ok(Some(Response::Batch(batch))) if batch.gap && !self.skips_gaps => Err(ProcessError::Gap),
+            Ok(Some(Response::Batch(batch))) if (batch.gap || batch.recovered) && !self.skips_gaps => {
+                Err(ProcessError::Gap)
+            }
             Ok(Some(Response::Batch(batch))) if batch.idle => Ok(Step::End),
             Ok(Some(Response::Batch(batch))) => {
                 member.pulls = member.pulls.saturating_sub(1);

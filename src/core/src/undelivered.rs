@@ -107,6 +107,7 @@ fn add_forgotten_shards(archived: &mut Readers, scope: Scope, logs: &[ArchivedLo
                 assignee: None,
                 position: ShardPosition::Done,
                 gap_at: None,
+                recovered_at: None,
             };
             consumer.shards.insert(key, state);
         }

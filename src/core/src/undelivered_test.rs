@@ -117,7 +117,8 @@ impl Scene {
     }
 
     fn consumer(&mut self, epoch: u64, position: ShardPosition) -> &mut Consumer {
-        let state = ConsumerShard { epoch, owner: None, assignee: None, position, gap_at: None };
+        let state =
+            ConsumerShard { epoch, owner: None, assignee: None, position, gap_at: None, recovered_at: None };
         let consumer = Consumer {
             streams: Streams::Since(STREAM_MS),
             start: ConsumerStart::Latest,

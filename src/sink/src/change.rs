@@ -118,7 +118,7 @@ impl Converter {
     /// Whether a batch leaves the destination without changes that it needs.
     pub(crate) fn has_gap(&self, batch: &v1::ConsumedBatch) -> bool {
         let lacks_item = |it: &v1::Record| it.event_name() != v1::EventName::Remove && it.new_image.is_none();
-        batch.gap || (self.format.is_none() && batch.records.iter().any(lacks_item))
+        batch.gap || batch.recovered || (self.format.is_none() && batch.records.iter().any(lacks_item))
     }
 
     /// `now_ms` is the time that the messages of copied items show.

@@ -153,6 +153,7 @@ fn batch_out(batch: ConsumedBatch) -> v1::ConsumedBatch {
         copy_end: batch.copy_ends,
         shard_end: batch.shard_ends,
         gap: batch.has_gap,
+        recovered: batch.was_recovered,
         at_risk: batch.at_risk,
         position: batch.position,
         acknowledgement: batch.acknowledgement,

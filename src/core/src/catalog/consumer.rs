@@ -96,10 +96,13 @@ pub struct ConsumerShard {
     /// How far it was acknowledged at the last change of owner; it may be further now.
     #[serde(rename = "place")]
     pub position: ShardPosition,
-    /// The place at which it must be told of a gap: the fork of a recovery, or the beginning of a
+    /// The place at which it must be told of a gap: the fork to which a recovery has moved it back, or the beginning of a
     /// restored stream. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_at: Option<Cursor>,
+    /// The fork of a recovery that it must be told of, because it may have passed that fork. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_at: Option<Cursor>,
 }
 
 /// A command about consumers.
@@ -209,8 +212,14 @@ impl Consumer {
     fn begin(&self, table: &Table, shard: ShardKey, incarnation: u64) -> ConsumerShard {
         let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
         let position = known.map_or(ShardPosition::At(None), |it| ShardPosition::after_entry(it.opened));
-        let initial =
-            ConsumerShard { epoch: incarnation, owner: None, assignee: None, position, gap_at: None };
+        let initial = ConsumerShard {
+            epoch: incarnation,
+            owner: None,
+            assignee: None,
+            position,
+            gap_at: None,
+            recovered_at: None,
+        };
         match table.state_before(shard, &self.shards) {
             Some(ConsumerShard { position: ShardPosition::DoneCopying { after }, epoch, .. }) => {
                 ConsumerShard {
@@ -434,8 +443,14 @@ impl Catalog {
             // The program may have used items that were copied after its position, as if the shards had had other owners.
             let resumes = is_exclusive && start == ConsumerStart::Position;
             let epoch = incarnation + if resumes { u64::from(ENDED_BY_FIRST_OWNER) + 1 } else { 0 };
-            let initial =
-                |position| ConsumerShard { epoch, owner: None, assignee: None, position, gap_at: None };
+            let initial = |position| ConsumerShard {
+                epoch,
+                owner: None,
+                assignee: None,
+                position,
+                gap_at: None,
+                recovered_at: None,
+            };
             consumer.shards =
                 positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect_tree();
             consumer.streams = streams.unwrap_or(consumer.streams);

@@ -7,7 +7,7 @@
 //! - A [`Timeline`] names the history between two forks. Every token with a position says in which timeline it was issued.
 //! - A sequence number has no room for a timeline. Instead, its generation rises at each fork of its partition.
 //! - The positions that the catalog keeps itself are moved back to the fork.
-//! - Nobody knows how far a named consumer had come, so each is told of a gap in the shards that were open at the fork.
+//! - Nobody knows how far a named consumer had come, so each is told of the recovery in the shards that were open at the fork.
 
 use std::collections::BTreeMap;
 
@@ -124,7 +124,9 @@ impl Catalog {
                 } else if let Some(last_index) = last_indexes.get(&shard.group) {
                     // The consumer may have passed the fork, too: its later checkpoints were lost with the changes.
                     let may_have_lost = table.is_beyond(*last_index, *shard, &ShardPosition::Done);
-                    state.gap_at = may_have_lost.then(|| Cursor::after_entry(*last_index)).or(state.gap_at);
+                    if may_have_lost {
+                        state.recovered_at = Some(Cursor::after_entry(*last_index));
+                    }
                 }
             }
         }
@@ -155,6 +157,7 @@ impl ConsumerShard {
         // With the higher epoch, the reports of the present owner are ignored.
         self.epoch += 1;
         self.gap_at = Some(fork);
+        self.recovered_at = Some(fork);
         self.position = match self.position.clone() {
             ShardPosition::At(_) | ShardPosition::Done => ShardPosition::At(Some(fork)),
             ShardPosition::Copying { after, .. } | ShardPosition::DoneCopying { after } => {
@@ -163,9 +166,18 @@ impl ConsumerShard {
         };
     }
 
-    /// Whether the next batch must tell that a recovery may have lost changes which the consumer had passed.
+    /// Whether the next batch must tell that a recovery has lost changes which the consumer had passed.
     pub fn owes_fork_gap(&self) -> bool {
-        !self.position.is_done() && self.gap_at.is_some_and(|fork| self.position.cursor() <= Some(fork))
+        self.has_not_passed(self.gap_at)
+    }
+
+    /// Whether the next batch must tell of a recovery.
+    pub fn owes_recovery_notice(&self) -> bool {
+        self.has_not_passed(self.recovered_at)
+    }
+
+    fn has_not_passed(&self, place: Option<Cursor>) -> bool {
+        !self.position.is_done() && place.is_some() && self.position.cursor() <= place
     }
 }
 

@@ -123,6 +123,21 @@ fn an_empty_replacement_begins_a_timeline_and_numbers_above_its_forks() {
     assert_eq!(catalog.numbering(STREAM_MS, table.partitions[0]).number(1, 0).generation, 3);
 }
 
+fn join_at(catalog: &mut Catalog, index: u64) {
+    catalog.apply(Command::Consumer(ConsumerCommand::Join(Box::new(Join {
+        table: name(),
+        name: "reader".to_owned(),
+        member: 1,
+        node: NodeId(1),
+        streams: Some(Streams::Since(STREAM_MS)),
+        start: ConsumerStart::Latest,
+        positions: [(FORKED, at(index)), (OTHER, at(index))].into(),
+        now_ms: 9,
+        transactions: false,
+        is_exclusive: false,
+    }))));
+}
+
 #[test]
 fn readers_beyond_the_fork_are_moved_back_and_told() {
     let mut catalog = catalog();
@@ -140,18 +155,7 @@ fn readers_beyond_the_fork_are_moved_back_and_told() {
         now_ms: 9,
         tags: BTreeMap::new(),
     }))));
-    catalog.apply(Command::Consumer(ConsumerCommand::Join(Box::new(Join {
-        table: name(),
-        name: "reader".to_owned(),
-        member: 1,
-        node: NodeId(1),
-        streams: Some(Streams::Since(STREAM_MS)),
-        start: ConsumerStart::Latest,
-        positions: [(FORKED, at(30)), (OTHER, at(30))].into(),
-        now_ms: 9,
-        transactions: false,
-        is_exclusive: false,
-    }))));
+    join_at(&mut catalog, 30);
     let table = fork(&mut catalog, 10, 100);
 
     let trigger = &catalog.triggers[&TriggerId(1)];
@@ -166,22 +170,12 @@ fn readers_beyond_the_fork_are_moved_back_and_told() {
 }
 
 #[test]
-fn a_consumer_that_the_catalog_has_before_the_fork_stays_there_and_is_told_of_a_gap() {
+fn a_consumer_that_the_catalog_has_before_the_fork_stays_there_and_is_told_of_the_recovery_but_of_no_gap() {
     let mut catalog = catalog();
-    catalog.apply(Command::Consumer(ConsumerCommand::Join(Box::new(Join {
-        table: name(),
-        name: "reader".to_owned(),
-        member: 1,
-        node: NodeId(1),
-        streams: Some(Streams::Since(STREAM_MS)),
-        start: ConsumerStart::Latest,
-        positions: [(FORKED, at(5)), (OTHER, at(5))].into(),
-        now_ms: 9,
-        transactions: false,
-        is_exclusive: false,
-    }))));
+    join_at(&mut catalog, 5);
     let table = fork(&mut catalog, 10, 100);
     let shards = &catalog.consumers[&(table.id, "reader".to_owned())].shards;
-    assert_eq!((&shards[&FORKED].position, shards[&FORKED].owes_fork_gap()), (&at(5), true));
-    assert!(!shards[&OTHER].owes_fork_gap());
+    assert_eq!((&shards[&FORKED].position, shards[&FORKED].owes_fork_gap()), (&at(5), false));
+    assert!(shards[&FORKED].owes_recovery_notice());
+    assert!(!shards[&OTHER].owes_recovery_notice());
 }

@@ -117,7 +117,7 @@ impl Feeds {
             let Some(assigned) = consumer.shards.get(&shard) else { continue };
             if let Ok((_, ShardPosition::At(cursor))) = self.find_position(key, shard, assigned).await
                 && !owes_gap(table, consumer, shard, cursor)
-                && assigned.gap_at.is_none_or(|fork| cursor > Some(fork))
+                && assigned.gap_at.max(assigned.recovered_at).is_none_or(|fork| cursor > Some(fork))
                 && self.rest_of(table, shard, cursor, consumer.due).await == Rest::Nothing
             {
                 let finish = ConsumerCommand::Finish { key: key.clone(), shard, epoch: assigned.epoch };

@@ -116,7 +116,10 @@ impl Beginning {
             };
             // The old shards do not correspond to the new ones, so the first shard tells of the gap.
             let gap_at = next.filter(|_| resumption.has_gap && shards.is_empty());
-            shards.insert(*shard, ConsumerShard { epoch, owner: None, assignee: None, position, gap_at });
+            shards.insert(
+                *shard,
+                ConsumerShard { epoch, owner: None, assignee: None, position, gap_at, recovered_at: None },
+            );
         }
         shards
     }

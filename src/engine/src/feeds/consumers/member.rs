@@ -124,6 +124,8 @@ pub struct ConsumedBatch {
     /// Whether the consumer may have missed changes before these: they were trimmed before they could be sent, or made
     /// while the stream was off.
     pub has_gap: bool,
+    /// Whether a recovery may have lost changes that the consumer had got.
+    pub was_recovered: bool,
     /// Whether the first record is older than half the retention.
     pub at_risk: bool,
     /// The consumer's position in all shards after this batch, if the program wants positions.
@@ -537,7 +539,7 @@ impl Member {
         self.last_batch += 1;
         let now_ms = self.feeds.node.now_ms();
         let owned = self.owned.get_mut(&shard)?;
-        let OutgoingBatch { records, is_copy, copy_ends, has_gap, attempt } =
+        let OutgoingBatch { records, is_copy, copy_ends, has_gap, was_recovered, attempt } =
             owned.send(self.last_batch, self.demand.credit())?;
         self.demand.on_sent(records.len());
         self.was_resolved_last = false;
@@ -554,6 +556,7 @@ impl Member {
             copy_ends,
             shard_ends: owned.sent.is_done(),
             has_gap,
+            was_recovered,
             at_risk: !is_copy && is_at_risk(&self.feeds.node, table, oldest_ms),
             position: None,
             acknowledgement: None,

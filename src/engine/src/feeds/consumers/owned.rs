@@ -74,6 +74,7 @@ pub(crate) struct OutgoingBatch {
     pub is_copy: bool,
     pub copy_ends: bool,
     pub has_gap: bool,
+    pub was_recovered: bool,
     /// How often it has been sent, with this time.
     pub attempt: u32,
 }
@@ -140,6 +141,8 @@ pub(crate) struct OwnedShard {
     is_stale: bool,
     /// Whether changes are missing before the next batch.
     has_gap: bool,
+    /// Whether the next batch must tell of a recovery.
+    was_recovered: bool,
     /// Whether changes are missing after `page`.
     has_gap_after_page: bool,
     /// Whether the last read of changes has found none.
@@ -200,6 +203,7 @@ impl OwnedShard {
             has_gap: assigned.position.cursor() == Some(AFTER_GAP)
                 || assigned.owes_fork_gap()
                 || (!is_begun && was_off_before(streams, table, stream, partition.group)),
+            was_recovered: assigned.owes_recovery_notice(),
             has_gap_after_page: false,
             is_drained: false,
             is_idle: false,
@@ -426,7 +430,7 @@ impl OwnedShard {
         // A handler is called only if it has something to do.
         let signals =
             self.delivery != Delivery::Sequential && (ends_copy || signals_idle || page.end.is_done());
-        if !page.records.is_empty() || self.has_gap || signals {
+        if !page.records.is_empty() || self.has_gap || self.was_recovered || signals {
             self.is_idle = page.records.is_empty() && is_drained;
             self.page = Some(page);
         } else {
@@ -478,6 +482,7 @@ impl OwnedShard {
             copy_ends: is_copy && ends && matches!(page.end, ShardPosition::At(_)),
             is_copy,
             has_gap: std::mem::take(&mut self.has_gap),
+            was_recovered: std::mem::take(&mut self.was_recovered),
             records: page.records.into_iter().map(|(_, record)| record).collect(),
             attempt: 1,
         };
@@ -485,7 +490,10 @@ impl OwnedShard {
             self.page = Some(BufferedPage { records: rest, is_copy, end: page.end });
         }
         self.sent = position.clone();
-        let needs_acknowledgement = !sending.records.is_empty() || sending.copy_ends || sending.has_gap;
+        // Clients of 0.4 do not know this notice, so they would never acknowledge it. None of them is sequential.
+        let has_notice = sending.was_recovered && self.delivery == Delivery::Sequential;
+        let needs_acknowledgement =
+            !sending.records.is_empty() || sending.copy_ends || sending.has_gap || has_notice;
         match self.unacknowledged.back_mut() {
             _ if needs_acknowledgement => self.unacknowledged.push_back((number, position)),
             // An empty batch is not acknowledged: its position counts with the batch before it.

@@ -184,7 +184,14 @@ struct Program {
 
 impl Program {
     fn new(position: ShardPosition, delivery: Delivery) -> Self {
-        let first = ConsumerShard { epoch: 1, owner: Some(1), assignee: Some(1), position, gap_at: None };
+        let first = ConsumerShard {
+            epoch: 1,
+            owner: Some(1),
+            assignee: Some(1),
+            position,
+            gap_at: None,
+            recovered_at: None,
+        };
         let options = OpenConsumer {
             table: TableName::parse("orders").expect("valid"),
             name: "copy".to_owned(),
@@ -245,7 +252,14 @@ impl Program {
     fn hand_over(&mut self, epoch: u64) {
         let position = self.owned.acknowledged.clone();
         self.owned = owned(
-            &ConsumerShard { epoch, owner: Some(epoch), assignee: Some(epoch), position, gap_at: None },
+            &ConsumerShard {
+                epoch,
+                owner: Some(epoch),
+                assignee: Some(epoch),
+                position,
+                gap_at: None,
+                recovered_at: None,
+            },
             self.options.delivery,
         );
         self.reading = None;
