@@ -32,7 +32,7 @@ pub mod token;
 pub use arn::{REGION, StreamArn, label_of, table_arn, table_in_arn};
 pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
 pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
-pub(crate) use record::event_id;
+pub use record::event_id;
 pub use record::{EventName, Record, RecordBuilder};
 pub use resolved::{Coverage, Frontier};
 pub use retention::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before};

@@ -12,7 +12,7 @@ fn key(letter: u8) -> Bytes {
 
 fn record(letter: u8, index: u64, ordinal: u32, is_copy: bool) -> LaneRecord {
     let number = SequenceNumber { generation: 0, index, ordinal, partition: Some(0) };
-    LaneRecord { number, created_ms: 0, event: key(letter), is_copy }
+    LaneRecord { number, created_ms: 0, event: key(letter), is_copy, unique_id: None }
 }
 
 fn page(index: u64, letters: &[u8], is_last: bool) -> ItemPage {

@@ -212,6 +212,7 @@ mod tests {
             created_ms: 1_700_000_000_123 + index,
             event: format!("{{\"n\":{index}}}").into(),
             is_copy: false,
+            unique_id: None,
         }
     }
 

@@ -52,6 +52,8 @@ pub struct LaneRecord {
     pub event: Bytes,
     /// Whether it stands for a copied item. A change may have the same number then.
     pub is_copy: bool,
+    /// The event id, if it tells more than the number does: it is random, or that of a copied item.
+    pub unique_id: Option<u128>,
 }
 
 impl LaneRecord {

@@ -16,6 +16,7 @@ fn parcel(index: u64, created_ms: u64) -> LaneRecord {
         created_ms,
         event: format!("{{\"n\":{index}}}").into(),
         is_copy: false,
+        unique_id: None,
     }
 }
 

@@ -86,7 +86,7 @@ pub struct RecordBuilder {
 }
 
 /// The event id of a change in a partition's log.
-pub(crate) fn event_id(group: GroupId, cursor: Cursor, salt: Option<u64>) -> u128 {
+pub fn event_id(group: GroupId, cursor: Cursor, salt: Option<u64>) -> u128 {
     let mut place = [0; 28];
     place[..8].copy_from_slice(&group.0.to_le_bytes());
     place[8..16].copy_from_slice(&cursor.index.to_le_bytes());

@@ -452,6 +452,9 @@ impl Feeds {
                 created_ms: 0,
                 event: failed.record.clone().into(),
                 is_copy: failed.is_copy(),
+                unique_id: failed
+                    .event_id()
+                    .and_then(|id| events::unique_id(id, shard.group, failed.number?)),
             })
         };
         let parcels = batch.iter().filter_map(parcel).collect();

@@ -2,9 +2,9 @@
 
 use watertable_core::{
     delivery::{CopyProgress, Filter, Identity, ItemPage, LaneRecord, RecordFormat, Subject},
-    model::{Corrupt, StreamViewType},
+    model::{Corrupt, StreamViewType, id::GroupId},
     partition::{item_key, lane_of},
-    stream::{Cursor, Record, RecordBuilder},
+    stream::{Cursor, Record, RecordBuilder, SequenceNumber, event_id},
 };
 
 use crate::node::{CopyPage, LoggedChange, project};
@@ -76,8 +76,14 @@ impl Events {
             created_ms: record.created_ms,
             event,
             is_copy: record.is_copy,
+            unique_id: unique_id(record.event_id, self.projection.group, record.sequence_number),
         }))
     }
+}
+
+/// See [`LaneRecord::unique_id`]. An event id from before format 17 follows from the position alone.
+pub(super) fn unique_id(id: u128, group: GroupId, number: SequenceNumber) -> Option<u128> {
+    (id != event_id(group, Cursor::at(number), None)).then_some(id)
 }
 
 #[cfg(test)]
@@ -86,8 +92,16 @@ mod tests {
 
     use super::*;
     use watertable_core::model::{
-        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, codec, id::GroupId,
+        AttributeName, AttributeValue, Item, KeyAttribute, KeySchema, KeyType, codec,
     };
+
+    #[test]
+    fn only_a_salted_event_id_tells_more_than_the_sequence_number() {
+        let number = SequenceNumber { generation: 0, index: 4, ordinal: 1, partition: Some(7) };
+        let id = |salt| event_id(GroupId(7), Cursor::at(number), salt);
+        assert_eq!(unique_id(id(None), GroupId(7), number), None);
+        assert_eq!(unique_id(id(Some(9)), GroupId(7), number), Some(id(Some(9))));
+    }
 
     #[test]
     fn reading_stops_at_a_change_that_does_not_decode() {

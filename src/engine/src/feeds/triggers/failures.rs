@@ -154,6 +154,14 @@ impl FailedRecord {
         self.failure_id.ends_with(COPY_SUFFIX)
     }
 
+    /// The event id of the record; `None`: the stored text has none.
+    pub(crate) fn event_id(&self) -> Option<u128> {
+        let record: serde_json::Value = serde_json::from_str(&self.record).ok()?;
+        // Lambda's format and the plain one spell the member differently.
+        let id = record.get("eventID").or_else(|| record.get("eventId"))?;
+        u128::from_str_radix(id.as_str()?, 16).ok()
+    }
+
     /// The name of the table whose change it is.
     fn table(&self) -> Option<String> {
         let event: serde_json::Value = serde_json::from_str(&self.record).ok()?;

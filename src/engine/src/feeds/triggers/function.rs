@@ -61,8 +61,6 @@ pub(crate) struct Caller {
     pub rewinds: u32,
     /// Whether the rules for webhooks hold. An event source mapping has Lambda's, whatever its address is.
     is_webhook: bool,
-    /// Whether the table was ever recovered.
-    is_forked: bool,
     http: HttpClient,
 }
 
@@ -89,7 +87,6 @@ impl Caller {
             stream,
             rewinds,
             is_webhook: trigger.is_webhook(),
-            is_forked: !table.forks.is_empty(),
             http: identity.map_or_else(|| http.clone(), |identity| http.showing(identity)),
         })
     }
@@ -210,10 +207,10 @@ impl Caller {
         let Some(last) = batch.records.last() else { return Vec::new() };
         let mut numbers =
             batch.records.iter().map(|parcel| parcel.number.to_string()).collect::<Vec<_>>().join(" ");
-        // Two recoveries from the same state give out the same numbers, and a copied item may have the number of a change. But
-        // the events have different ids.
-        if last.is_copy || (self.is_forked && last.number.generation > 0) {
-            numbers += &format!(" {}", xxh3_128(&last.event));
+        // After a recovery, a change may have the number of a lost one. A copied item may have the number of a change.
+        // Batches of older records keep the names that nodes of 0.4 give them.
+        if let Some(id) = last.unique_id {
+            numbers += &format!(" {id}");
         }
         let name = format!(
             "{:032x}",
