@@ -1,5 +1,7 @@
 //! Triggers: creating and changing them, and starting the delivery of the shards whose partitions are led here.
 
+mod checkpoint;
+mod discard;
 pub(super) mod events;
 pub(super) mod failures;
 pub(super) mod function;

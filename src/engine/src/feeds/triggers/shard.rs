@@ -29,22 +29,21 @@ use futures::{
 };
 use tokio::time::{Duration, Instant};
 use watertable_core::{
-    catalog::{
-        Catalog, Claim, Command, Outcome, ProgressReport, ShardKey, ShardPosition, ShardProgress, Trigger,
-        TriggerCommand, Trouble,
-    },
+    catalog::{Catalog, Claim, ShardKey, ShardPosition, ShardProgress, Trigger, Trouble},
     delivery::{
-        Batch, CallFailure, Copier, CopyNeed, CopyStep, DiscardReason, DiscardReport, ITEMS_PER_PAGE_MAX,
-        Lane, LaneAction, LaneProgress, LaneSettings, ShortLived, Verdict, shown_address,
+        Batch, CallFailure, Copier, CopyNeed, CopyStep, DiscardReason, ITEMS_PER_PAGE_MAX, Lane, LaneAction,
+        LaneProgress, LaneSettings, ShortLived, Verdict,
     },
     model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
-    partition::{Control, DueTicket, lane_of},
+    partition::{DueTicket, lane_of},
     stream::{Cursor, RecordBuilder},
 };
 use watertable_runtime::{finished, reached};
 
 use super::{
     LOST,
+    checkpoint::{claim, store_checkpoint, store_delay, tick},
+    discard::Discard,
     events::Events,
     function::Caller,
     memory::Account,
@@ -56,21 +55,16 @@ use crate::node::log_reader::{LocalShard, LogReader, Page};
 use crate::{
     feeds::{
         Error, Feeds, copy,
-        progress::{decode_position, encode_checkpoint, trigger_reader},
+        progress::{decode_position, trigger_reader},
     },
-    node::{CopyPage, Node, Replica},
+    node::{CopyPage, Replica},
 };
 
 /// Bytes of events waiting in all lanes at which reading pauses. Our own limit.
 const WAITING_BYTES_MAX: usize = 8 * 1024 * 1024;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How soon progress is stored after a call, unless the next batch stores it. If the node dies before, the call is made
-/// again. Storing at once would double the entries that a trigger adds to the log.
-const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait before unreadable data is read again: the disk may have misread it.
 const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How soon progress is stored if the function wanted none of the records read.
-const FILTERED_CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
 /// How the problem begins if records cannot be given up.
 const DESTINATION_FAILED: &str = "the on-failure destination does not take the failed records";
 
@@ -664,36 +658,19 @@ impl Delivery {
 
     /// Sends records that are given up to their destination.
     fn discard(&mut self, lane: usize, batch: Batch, condition: DiscardReason, failure: Option<CallFailure>) {
-        let (feeds, caller) = (self.feeds.clone(), self.caller.clone());
         let request_id =
-            self.request_ids.entry(lane).or_insert_with(|| random_id(&feeds.node).to_string()).clone();
-        let revision = self.revision;
-        let discard = async move {
-            if condition == DiscardReason::RecordAgeExceeded && !batch.records.is_empty() {
-                confirm_revision(&feeds.node, caller.id, revision).await;
+            self.request_ids.entry(lane).or_insert_with(|| random_id(&self.feeds.node).to_string());
+        let discard =
+            Discard { batch, condition, failure, request_id: request_id.clone(), revision: self.revision };
+        let node = self.feeds.node.clone();
+        let caller = self.caller.clone();
+        let sending = async move {
+            match discard.send(&node, &caller).await {
+                Ok(()) => (lane, Completion::Discarded(condition)),
+                Err(why) => (lane, Completion::DestinationFailed(why)),
             }
-            let given_up = DiscardReport {
-                batch: &batch,
-                condition,
-                failure: failure.as_ref(),
-                shard: caller.shard,
-                stream: &caller.stream,
-                target: &shown_address(&caller.target),
-                request_id: &request_id,
-                now_ms: feeds.node.now_ms(),
-            };
-            if !batch.records.is_empty()
-                && let Err(error) = caller.send_to_destination(&feeds.node, &given_up).await
-            {
-                tracing::warn!(error, trigger = %caller.id, "could not send failed records to the destination; retrying");
-                return (lane, Completion::DestinationFailed(error));
-            }
-            feeds.node.metrics().record_discarded(batch.records.len());
-            let (count, name) = (batch.records.len(), condition.name());
-            tracing::warn!(trigger = %caller.id, records = count, condition = name, "gave up delivering records");
-            (lane, Completion::Discarded(condition))
         };
-        self.calls.push(discard.boxed());
+        self.calls.push(sending.boxed());
     }
 
     fn on_completion(&mut self, index: usize, completion: Completion) {
@@ -789,106 +766,4 @@ fn lanes(rules: LaneSettings, stored: &ShardProgress, count: usize) -> (Option<C
     };
     let (copier, lanes) = Copier::new(rules, copy, stored.copied_items.unwrap_or(0), places);
     (Some(copier), lanes)
-}
-
-/// The trigger's current settings, and its position in a shard by the catalog. First makes sure that this node's catalog
-/// is not outdated.
-async fn claim(node: &Node, id: TriggerId, shard: ShardKey) -> Result<Claim, Error> {
-    let known = || node.catalog().triggers.get(&id).and_then(|trigger| trigger.claim(shard));
-    node.ensure_catalog_synced().await?;
-    if known().is_none() {
-        node.catch_up().await?;
-    }
-    if let Some(known) = known().filter(|_| node.logs_store_checkpoints()) {
-        return Ok(known);
-    }
-    // The catalog does not list this shard for the trigger yet, or it keeps the progress itself.
-    let command = Command::Trigger(TriggerCommand::Claim { id, shard, node: node.id() });
-    match node.command(command).await? {
-        Outcome::Claimed(claim) => Ok(*claim),
-        _ => Err(Error::internal("could not claim a shard", &"unexpected outcome")),
-    }
-}
-
-/// Returns once the catalog's leader has confirmed a trigger's revision: the retention or the maximum age of records may have
-/// been raised while this node did not hear from it. Then this never returns, and the delivery starts again.
-async fn confirm_revision(node: &Node, id: TriggerId, revision: u64) {
-    while let Err(error) = node.catch_up().await {
-        tracing::warn!(%error, trigger = %id, "old records are not given up until the catalog responds");
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-    if node.catalog().triggers.get(&id).is_none_or(|trigger| trigger.revision != revision) {
-        std::future::pending().await
-    }
-}
-
-/// The start of the current [`CHECKPOINT_DELAY`] interval, by the clock. All triggers of a partition store their
-/// progress in the same rhythm, so that it shares one log entry.
-fn tick(node: &Node) -> Instant {
-    let (now, since) = (Instant::now(), node.certain_ms() % CHECKPOINT_DELAY.as_millis() as u64);
-    now.checked_sub(Duration::from_millis(since)).unwrap_or(now)
-}
-
-/// Stores the progress of a trigger. A finished shard is also reported to the catalog, even if the log rejects the
-/// progress, so that the partition's next shard can start.
-async fn store_checkpoint(
-    node: &Node,
-    replica: &Replica,
-    id: TriggerId,
-    shard: ShardKey,
-    progress: ShardProgress,
-) -> Result<ShardProgress, Error> {
-    let in_logs = node.logs_store_checkpoints();
-    if in_logs {
-        let checkpoint =
-            (trigger_reader(&node.catalog(), id, shard), Some(encode_checkpoint(progress.epoch, &progress)));
-        let stored = replica.propose_control(Control::Progress(vec![checkpoint])).await;
-        if !progress.is_done {
-            stored?;
-        }
-    }
-    if !in_logs || progress.is_done {
-        let report = ProgressReport { id, shard, progress: progress.clone() };
-        node.command(Command::Trigger(TriggerCommand::Progress(vec![report]))).await?;
-    }
-    Ok(progress)
-}
-
-/// How soon progress must be stored; `None`: it is not worth a log entry. Passing entries without changes is not:
-/// stored progress is such an entry itself, so each would cause the next.
-fn store_delay(stored: &ShardProgress, current: &ShardProgress, has_read: bool) -> Option<Duration> {
-    let tries = |progress: &ShardProgress| -> Vec<_> {
-        progress.lanes.iter().map(|lane| lane.pending.clone()).collect()
-    };
-    if stored.trouble != current.trouble {
-        return Some(Duration::ZERO); // before the batch is tried again
-    }
-    let has_called = (stored.delivered_ms, stored.is_done, tries(stored))
-        != (current.delivered_ms, current.is_done, tries(current));
-    match has_called || stored.copy != current.copy {
-        true => Some(CHECKPOINT_DELAY),
-        false => (has_read && stored != current).then_some(FILTERED_CHECKPOINT_DELAY),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_checkpoint_does_not_cause_another_one() {
-        let at = |index| LaneProgress::at(Some(Cursor { index, ordinal: 0 }));
-        let progress = |index| ShardProgress { lanes: vec![at(index)], ..ShardProgress::default() };
-        let (stored, passed_by) = (progress(7), progress(9));
-        assert_eq!(store_delay(&stored, &passed_by, false), None);
-        assert_eq!(
-            store_delay(&stored, &passed_by, true),
-            Some(FILTERED_CHECKPOINT_DELAY),
-            "the filter dropped all changes"
-        );
-        let delivered = ShardProgress { delivered_ms: Some(1), ..progress(9) };
-        assert_eq!(store_delay(&stored, &delivered, true), Some(CHECKPOINT_DELAY));
-        let failed = ShardProgress { trouble: Some(Trouble::new("no".to_owned(), 1)), ..progress(7) };
-        assert_eq!(store_delay(&stored, &failed, true), Some(Duration::ZERO), "before it is tried again");
-    }
 }
