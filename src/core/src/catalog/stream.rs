@@ -151,6 +151,15 @@ pub struct Shard {
     pub changes_end: Option<Cursor>,
 }
 
+impl Shard {
+    /// Whether it is trimmed, and is known to have had no record.
+    fn is_known_empty(&self) -> bool {
+        // A shard that was trimmed before its first report seems to end where it begins.
+        let has_true_bounds = self.closed.is_some_and(|closed| closed > self.opened);
+        has_true_bounds && self.changes_end.is_some_and(|end| end <= Cursor::after_entry(self.opened))
+    }
+}
+
 impl Table {
     /// The newest stream.
     pub fn latest_stream(&self) -> Option<&Stream> {
@@ -383,8 +392,14 @@ impl Catalog {
                 |shard: &ShardKey| tables.get(&id).is_some_and(|it| it.stream(shard.stream_ms).is_none());
             before.get(&id).into_iter().flat_map(|table| streams.shards(table)).filter(is_gone).collect()
         };
+        let knows_ends = self.format >= format::SHARD_ENDS;
+        let was_empty = |id: TableId, key: ShardKey| {
+            let shard = before.get(&id).and_then(|table| table.stream(key.stream_ms)?.shards.get(&key.group));
+            knows_ends && shard.is_some_and(Shard::is_known_empty)
+        };
         for trigger in self.triggers.values_mut() {
-            if removed(trigger.table, trigger.streams).into_iter().any(|shard| !trigger.is_done(shard)) {
+            let is_lost = |shard: ShardKey| !trigger.is_done(shard) && !was_empty(trigger.table, shard);
+            if removed(trigger.table, trigger.streams).into_iter().any(is_lost) {
                 trigger.note_loss(now_ms);
             }
         }

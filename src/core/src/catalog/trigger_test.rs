@@ -358,3 +358,30 @@ fn a_function_fails_from_its_first_failure_after_a_delivery() {
     assert_eq!(failing_ms(&over, Some(1), 10_000), 0);
     assert_eq!(failing_ms(&Trouble::new("no".to_owned(), 9500).following(Some(&over)), Some(1), 10_000), 500);
 }
+
+#[test]
+fn a_stream_that_expires_without_a_record_is_no_loss() {
+    let is_lost = |changes_end| {
+        let (mut catalog, stream_ms) = with_stream();
+        catalog.format = format::NEWEST;
+        create(
+            &mut catalog,
+            NewTrigger { streams: Streams::Since(stream_ms), ..new(1, stream_ms, "http://a") },
+        );
+        for stream in catalog.tables.values_mut().flat_map(|table| &mut table.streams) {
+            stream.ended_ms = Some(600);
+            for shard in stream.shards.values_mut() {
+                shard.opened = 4;
+                shard.closed = Some(9);
+                shard.trimmed = true;
+                shard.changes_end = changes_end;
+            }
+        }
+        catalog.apply(Command::Reap { now_ms: 5000 });
+        assert!(catalog.tables.values().all(|table| table.streams.is_empty()));
+        catalog.triggers[&TriggerId(1)].lost_ms.is_some()
+    };
+    assert!(!is_lost(Some(Cursor::after_entry(4))));
+    assert!(is_lost(Some(Cursor { index: 5, ordinal: 1 })));
+    assert!(is_lost(None), "an unknown end is no evidence");
+}

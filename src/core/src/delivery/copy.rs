@@ -115,6 +115,11 @@ impl Copier {
         self.progress.sent_to.as_deref().is_some_and(|sent_to| stored_key <= sent_to)
     }
 
+    /// Whether the function may have got any item.
+    pub fn has_begun(&self) -> bool {
+        self.progress.sent_to.is_some()
+    }
+
     /// Whether the lanes hold items. These cannot be shed: only the whole page can be dropped.
     pub fn is_sending(&self) -> bool {
         matches!(self.stage, Stage::Sending(_))

@@ -99,7 +99,9 @@ impl Lag {
         if progress.is_done {
             return Self::NONE;
         }
-        let lag = Self::measure(node, table, shard, progress.cursor(), due).await;
+        let mut lag = Self::measure(node, table, shard, progress.cursor(), due).await;
+        // A copy that has not begun will show every item as it is, so it needs no earlier change.
+        lag.has_gap &= progress.copy.as_ref().is_none_or(|copy| copy.sent_to.is_some());
         let tried_ms = progress.oldest_ms.filter(|_| lag.has_gap).map(|ms| node.now_ms().saturating_sub(ms));
         // Items have no age, but a trigger that is still to get some has not caught up.
         let copying_ms = progress.is_copying().then_some(1).filter(|_| lag.age_ms.is_some());

@@ -42,13 +42,15 @@ pub(super) struct ChangesRead {
 }
 
 impl ChangesRead {
-    pub(super) async fn send(source: &LocalShard, request: PageRequest, id: TriggerId) -> Self {
+    /// `loser`: the trigger for which trimmed records are a loss. `None`: they are no loss, because a copy of all items follows.
+    pub(super) async fn send(source: &LocalShard, request: PageRequest, loser: Option<TriggerId>) -> Self {
         // Taken before the read: if the page is empty, everything written before this time has been read.
         let started_ms = source.node.now_ms();
         let from = request.cursor;
         match request.send(source).await {
             Err(Error::Trimmed) => {
-                Self { from, started_ms, has_gap: true, page: read_past_gap(source, request, id).await }
+                let page = read_past_gap(source, request, loser).await;
+                Self { from, started_ms, has_gap: loser.is_some(), page }
             }
             page => Self { from, started_ms, has_gap: false, page },
         }
@@ -95,14 +97,15 @@ pub(super) async fn read_items(source: &LocalShard, request: CopyRequest) -> Res
 async fn read_past_gap(
     source: &LocalShard,
     request: PageRequest,
-    id: TriggerId,
+    loser: Option<TriggerId>,
 ) -> Result<Page<LoggedChange>, Error> {
     let node = &source.node;
     let page = match (PageRequest { cursor: None, wait_ms: 0, ..request }).send(source).await {
         Err(Error::Trimmed) => return Err(Error::unavailable("the trim horizon has moved again")),
         page => page?,
     };
-    if node.catalog().format >= format::GAPS
+    if let Some(id) = loser
+        && node.catalog().format >= format::GAPS
         && let Err(error) =
             node.command(Command::Trigger(TriggerCommand::Lost { id, now_ms: node.now_ms() })).await
     {

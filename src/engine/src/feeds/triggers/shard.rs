@@ -497,12 +497,13 @@ impl Delivery {
         let reserving = self.is_behind.then(|| self.memory.reserve_read(self.is_failing(), may_overdraw));
         let source = self.source();
         let pause = self.read_pause();
-        let id = self.caller.id;
+        let needs_changes = self.copier.as_ref().is_none_or(Copier::has_begun);
+        let loser = needs_changes.then_some(self.caller.id);
         let is_copying = self.copier.is_some();
         let read = async move {
             tokio::time::sleep(pause).await;
             let reservation = OptionFuture::from(reserving).await;
-            let changes = ChangesRead::send(&source, request, id).await;
+            let changes = ChangesRead::send(&source, request, loser).await;
             if is_copying && changes.is_at_same_place() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
