@@ -46,7 +46,7 @@ pub use self::{
     manifest::{Manifest, ManifestKind, Record},
     recipe::{Cut, Needed, Piece, Recipe, Span},
     restored::{RestoredReaders, Resumption, ServiceRestore},
-    service::{ArchivedShard, Readers, Service},
+    service::{ArchivedShard, DeletedReader, Readers, Service},
     settings::FormerSettings,
     source::{NoSource, Source, SourceQuery, Sources, cluster_of, is_folder, newest_folder},
 };
@@ -79,6 +79,12 @@ pub struct Archive {
     /// The triggers and consumers that deleted tables had at their deletion. Since format 17.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub former_readers: Map<TableId, Readers>,
+    /// The last deleted readers of the tables that can be restored. Since format 17.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub deleted_readers: Map<TableId, Vec<DeletedReader>>,
+    /// The ids of the access keys that were ever restored here. If such a key is missing, it was deleted on purpose. Since format 17.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub restored_keys: BTreeSet<String>,
 }
 
 /// A command about the archive.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Catalog, Outcome, Refusal, ShardKey, ShardPosition, Streams, Table};
+use super::{Catalog, Outcome, Refusal, ShardKey, ShardPosition, Streams, Table, archive::DeletedReader};
 use crate::model::{
     TableName, format,
     id::{DueTicket, NodeId, TableId},
@@ -137,6 +137,9 @@ pub enum ConsumerCommand {
     Delete {
         /// The consumer.
         key: ConsumerKey,
+        /// Now, ms since 1970; absent before format 17.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        now_ms: Option<u64>,
     },
 }
 
@@ -368,9 +371,17 @@ impl Catalog {
                 }
                 Ok(Outcome::Done)
             }
-            ConsumerCommand::Delete { key } => {
-                let removed = self.consumers.remove(&key);
-                removed.map(|_| Outcome::Done).ok_or_else(|| self.no_consumer(&key))
+            ConsumerCommand::Delete { key, now_ms } => {
+                let consumer = self.consumers.remove(&key).ok_or_else(|| self.no_consumer(&key))?;
+                let (table, name) = key;
+                // The archive keeps the readers that a table had at its deletion.
+                let is_in_use = self.tables.get(&table).is_some_and(|table| table.deleted_ms.is_none());
+                if let Some(deleted_ms) = now_ms.filter(|_| is_in_use) {
+                    let label = format!("consumer {name}");
+                    let reader = DeletedReader { label, created_ms: consumer.created_ms, deleted_ms };
+                    self.note_deleted_reader(table, reader);
+                }
+                Ok(Outcome::Done)
             }
         }
     }

@@ -112,7 +112,7 @@ fn reports_of_a_deleted_consumer_do_not_move_its_successor() {
     let shard = shard_key(stream_ms, 1);
     join(&mut catalog, 7);
     let old = progress(&catalog, shard, at(9));
-    change(&mut catalog, ConsumerCommand::Delete { key: key() });
+    change(&mut catalog, ConsumerCommand::Delete { key: key(), now_ms: None });
     join(&mut catalog, 8);
     let positions = vec![(shard, old.epoch, at(9))];
     assert_eq!(consumer(&catalog).shards[&shard].epoch, old.epoch, "only the member tells them apart");

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table};
+use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table, archive::DeletedReader};
 use crate::delivery::{CopyProgress, InvokeProtocol, LaneProgress, Settings, shown_address};
 use crate::model::{
     TableName, format,
@@ -173,6 +173,9 @@ pub enum TriggerCommand {
     Delete {
         /// The trigger.
         id: TriggerId,
+        /// Now, ms since 1970; absent before format 17.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        now_ms: Option<u64>,
     },
     /// Moves a trigger to other positions in its shards. Shards that it has begun and that are not named start at
     /// their trim horizons.
@@ -471,8 +474,15 @@ impl Catalog {
                 trigger.revision += 1;
                 Ok(Outcome::Trigger(id))
             }
-            TriggerCommand::Delete { id } => {
-                self.triggers.remove(&id).ok_or(Refusal::NoTrigger(id)).map(|_| Outcome::Done)
+            TriggerCommand::Delete { id, now_ms } => {
+                let trigger = self.triggers.remove(&id).ok_or(Refusal::NoTrigger(id))?;
+                // The archive keeps the readers that a table had at its deletion.
+                if let Some(deleted_ms) = now_ms.filter(|_| !self.has_lost_table(&trigger)) {
+                    let label = format!("trigger {}", trigger.name_or_id());
+                    let reader = DeletedReader { label, created_ms: trigger.created_ms, deleted_ms };
+                    self.note_deleted_reader(trigger.table, reader);
+                }
+                Ok(Outcome::Done)
             }
             TriggerCommand::Rewind { id, starts, now_ms } => {
                 let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;

@@ -15,6 +15,7 @@ use watertable_core::{
             ArchiveCommand, Failure, Readers, Recipe, Restore, RestoredReaders, Service, ServiceRestore, Span,
         },
     },
+    delivery::Destination,
     model::{
         Corrupt, TableName,
         id::{GroupId, TableId},
@@ -61,7 +62,9 @@ pub(super) async fn restore(run: &Run<'_>, restore: &Restore) -> Result<(), Fail
     let Some((recipe, time_ms)) = restore.cut.recipe.as_ref().zip(restore.cut.time_ms) else { return Ok(()) };
     let only_note = |note: String| RestoredReaders { notes: vec![note], ..RestoredReaders::default() };
     let archived = run.in_archive(|| readers_in(run.node, &recipe.folder, service.source)).await;
-    let readers = match archived {
+    let of_deleted = archived.iter().flatten().flat_map(|archived| archived.notes_on_deleted(time_ms));
+    let of_deleted: Vec<String> = of_deleted.collect();
+    let mut readers = match archived {
         Err(failure) if service.with_triggers => return Err(failure),
         Err(failure) => only_note(format!(
             "any triggers and consumers are not restored, and cannot be listed: {}",
@@ -78,9 +81,30 @@ pub(super) async fn restore(run: &Run<'_>, restore: &Restore) -> Result<(), Fail
             }
         },
     };
+    readers.notes.extend(of_deleted);
+    // A restore of a point in time brings the failure tables along, but a backup has only its own table.
+    if restore.backup.is_some() {
+        readers.notes.extend(notes_on_failure_tables(&run.node.catalog(), &readers));
+    }
     let command = ArchiveCommand::RestoreReaders { id: run.id, readers: Box::new(readers) };
     run.persistently(|| run.node.archive_command(command.clone())).await;
     Ok(())
+}
+
+/// Names the triggers whose failure tables do not exist.
+fn notes_on_failure_tables(catalog: &Catalog, readers: &RestoredReaders) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (trigger, _) in &readers.triggers {
+        if let Some(Destination::Table(table)) = &trigger.settings.on_failure
+            && catalog.table(table).is_none()
+        {
+            notes.push(format!(
+                "the failure table {table} does not exist: restore or create it before you resume trigger {}",
+                trigger.name_or_id()
+            ));
+        }
+    }
+    notes
 }
 
 /// `None`: the table had no stream at the moment.

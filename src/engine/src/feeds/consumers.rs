@@ -149,7 +149,8 @@ impl Feeds {
     pub(crate) async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
         self.node.catch_up().await?; // the table may just have been replaced by another one of its name
         let (_, table) = self.consumer(table, name).await?;
-        let delete = ConsumerCommand::Delete { key: (table.id, name.to_owned()) };
+        let now_ms = (self.node.catalog().format >= format::SERVICE).then(|| self.node.now_ms());
+        let delete = ConsumerCommand::Delete { key: (table.id, name.to_owned()), now_ms };
         self.node.command(Command::Consumer(delete)).await.map(drop)
     }
 

@@ -219,7 +219,8 @@ impl Feeds {
 
     /// Deletes a trigger. Calls under way are not waited for.
     pub(crate) async fn delete_trigger(&self, id: TriggerId) -> Result<(), Error> {
-        self.change_trigger(TriggerCommand::Delete { id }).await
+        let now_ms = (self.node.catalog().format >= format::SERVICE).then(|| self.node.now_ms());
+        self.change_trigger(TriggerCommand::Delete { id, now_ms }).await
     }
 
     /// Moves a trigger to another position in its streams.

@@ -158,11 +158,17 @@ pub async fn restore_keys(caller: &Guarded, from: &str) -> Result<RestoredKeys, 
         ));
     };
     keys.retain(|id, _| !before.access_keys.contains_key(id));
+    let mut restored = RestoredKeys::default();
+    for (id, key) in keys.extract_if(.., |id, _| before.archive.restored_keys.contains(id)) {
+        let name = key.name.unwrap_or(id);
+        restored.notes.push(format!(
+            "access key {name} is not restored again: it was deleted after an earlier restore"
+        ));
+    }
     if !keys.is_empty() {
         node.command(Command::Access(AccessCommand::RestoreKeys(keys.clone()))).await?;
     }
     let after = node.catalog();
-    let mut restored = RestoredKeys::default();
     for (id, former) in keys {
         let name = after.access_keys.get(&id).and_then(|key| key.name.clone());
         if let Some((former, name)) =

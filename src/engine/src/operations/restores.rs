@@ -6,8 +6,8 @@ use watertable_core::{
     catalog::{
         Billing, FOLLOWER_TAG, Options, Table,
         archive::{
-            ArchiveCommand, ArchiveFault, Cut, Definition, Failure, Job, RecordId, Restore, ServiceRestore,
-            Target, Task,
+            ArchiveCommand, ArchiveFault, Cut, Definition, Failure, Job, Readers, RecordId, Restore,
+            ServiceRestore, Target, Task,
         },
     },
     model::{TableName, format, id::HistoryId, limits::RETENTION_MS},
@@ -32,6 +32,9 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(1);
 /// backup and restore".
 const TARGET_ACTIONS: [&str; 7] =
     ["Scan", "Query", "GetItem", "PutItem", "UpdateItem", "DeleteItem", "BatchWriteItem"];
+
+const REVIVED_STREAM: &str = "the stream was off at that time. It is on in the restored table, so that triggers and consumers get \
+                              the changes that were still due";
 
 /// What is restored.
 pub enum RestoreSource {
@@ -147,7 +150,15 @@ pub async fn plan(
         .iter()
         .try_for_each(|action| caller.authorize_action(&format!("dynamodb:{action}"), &definition.name))?;
     if with_triggers {
-        authorize_readers(caller, &folder, &service, [&source, &definition.name]).await?;
+        caller.authorize_creating_triggers()?;
+        let readers = readers_in(caller.node(), &folder, service.source).await.map_err(archive_error)?;
+        let readers = readers.unwrap_or_default();
+        if definition.stream.is_none() {
+            definition.stream = readers.stream_to_revive(cut.time_ms.unwrap_or(u64::MAX));
+            service.was_stream_off = definition.stream.is_some();
+            service.notes.extend(service.was_stream_off.then(|| REVIVED_STREAM.to_owned()));
+        }
+        authorize_readers(caller, readers, &service, [&source, &definition.name])?;
     }
     let service = (caller.node().catalog().format >= format::SERVICE).then_some(service);
     let target = Target { definition, is_filled: false };
@@ -155,16 +166,13 @@ pub async fn plan(
     Ok(PlannedRestore { restore, partitions: partitions.max(1) })
 }
 
-/// Whoever restores triggers must be allowed to create them, and to read the records that they are still to get.
-async fn authorize_readers(
+/// A caller that restores triggers must be allowed to use their destinations, and to read the records that they are still to get.
+fn authorize_readers(
     caller: &Guarded,
-    folder: &str,
+    mut readers: Readers,
     service: &ServiceRestore,
     tables: [&TableName; 2],
 ) -> Result<(), Error> {
-    caller.authorize_creating_triggers()?;
-    let readers = readers_in(caller.node(), folder, service.source).await.map_err(archive_error)?;
-    let mut readers = readers.unwrap_or_default();
     readers.rename_failure_tables(|table| {
         TableName::parse(&format!("{table}{}", service.failure_table_suffix))
     })?;

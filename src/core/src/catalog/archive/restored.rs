@@ -37,6 +37,9 @@ pub struct ServiceRestore {
     pub with_triggers: bool,
     /// It is appended to the names of the failure tables that the restored triggers write to.
     pub failure_table_suffix: String,
+    /// Whether the source's stream was off at the moment, and is on in the restored table only for the sake of its readers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_stream_off: bool,
     /// The names of the triggers that were restored.
     pub triggers: Vec<String>,
     /// The names of the consumers that were restored.
@@ -147,6 +150,11 @@ impl Catalog {
         service.notes.extend(readers.notes);
         if let Some(beginning) = self.tables.get(&table).and_then(Beginning::of) {
             for (former, resumption) in readers.triggers {
+                if !former.enabled {
+                    service
+                        .notes
+                        .push(format!("trigger {} was paused in the source, too", former.name_or_id()));
+                }
                 let mut trigger = Trigger {
                     id: self.free_trigger_id(former.id, id),
                     table,
@@ -169,6 +177,9 @@ impl Catalog {
                 self.triggers.insert(trigger.id, trigger);
             }
             for (name, former, resumption) in readers.consumers {
+                // As after any pause of a stream, the consumer must be told that changes may have no records.
+                let resumption =
+                    Resumption { has_gap: resumption.has_gap || service.was_stream_off, ..resumption };
                 let consumer = Consumer {
                     streams: beginning.streams_like(former.streams),
                     members: BTreeMap::new(),
@@ -221,10 +232,10 @@ impl Catalog {
         ))
     }
 
-    /// Adds the access keys that do not exist here.
+    /// Adds the access keys that do not exist here, unless they were restored before.
     pub(in crate::catalog) fn restore_access_keys(&mut self, keys: BTreeMap<String, AccessKey>) {
         for (id, mut key) in keys {
-            if self.access_keys.contains_key(&id) {
+            if self.access_keys.contains_key(&id) || !self.archive.restored_keys.insert(id.clone()) {
                 continue;
             }
             let is_taken = |name: &str| self.access_key_id(name).is_some();

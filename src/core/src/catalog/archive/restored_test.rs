@@ -174,6 +174,17 @@ fn restored_keys_replace_none() {
 }
 
 #[test]
+fn a_restored_key_that_was_deleted_does_not_come_back() {
+    let mut catalog = Catalog::sample(&[""]);
+    let restore =
+        Command::Access(AccessCommand::RestoreKeys([("A".to_owned(), AccessKey::default())].into()));
+    catalog.execute(restore.clone());
+    assert!(catalog.access_keys.remove(&"A".to_owned()).is_some());
+    catalog.execute(restore);
+    assert!(catalog.access_keys.is_empty());
+}
+
+#[test]
 fn a_free_name_is_no_longer_than_names_may_be() {
     let name = free_name(&"x".repeat(NAME_LEN_MAX), |name| name.ends_with("-restored"));
     assert!(name.len() == NAME_LEN_MAX && name.ends_with("-restored-2"), "{name}");

@@ -12,11 +12,15 @@ use crate::{
     catalog::{AccessKey, Catalog, Consumer, ShardKey, Table, TableStatus, Trigger},
     delivery::Destination,
     model::{
-        TableName, format,
+        StreamViewType, TableName, format,
         id::{GroupId, TableId},
     },
+    stream::label_of,
     tree::CollectTree,
 };
+
+/// How many deleted readers of one table are remembered.
+const DELETED_READERS_MAX: usize = 20;
 
 /// The content of the manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +41,23 @@ pub struct Readers {
     /// By their names. They list their shards likewise, and have no members.
     pub consumers: BTreeMap<String, Consumer>,
     pub shards: BTreeMap<ShardKey, ArchivedShard>,
+    /// The table's newest stream, also if that is off, and when it was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_stream: Option<(StreamViewType, u64)>,
+    /// The last readers that were deleted, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted: Vec<DeletedReader>,
+}
+
+/// A trigger or a consumer that was deleted. A restore of a time at which it existed names it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedReader {
+    /// Its kind and its name, such as `trigger verify`.
+    pub label: String,
+    /// When it was created, ms since 1970.
+    pub created_ms: u64,
+    /// When it was deleted, ms since 1970.
+    pub deleted_ms: u64,
 }
 
 /// Where a shard lies in its partition's log.
@@ -80,6 +101,23 @@ impl Readers {
         Ok(())
     }
 
+    /// Names the readers that existed at a time, and were deleted later.
+    pub fn notes_on_deleted(&self, time_ms: u64) -> Vec<String> {
+        let existed = |reader: &&DeletedReader| (reader.created_ms..=reader.deleted_ms).contains(&time_ms);
+        let note = |reader: &DeletedReader| {
+            format!("{} is not restored: it was deleted at {}Z", reader.label, label_of(reader.deleted_ms))
+        };
+        self.deleted.iter().filter(existed).map(note).collect()
+    }
+
+    /// The stream that was off at a time, but may have had records that the readers still lacked.
+    pub fn stream_to_revive(&self, time_ms: u64) -> Option<(StreamViewType, u64)> {
+        let trigger_streams = self.triggers.iter().map(|trigger| trigger.streams);
+        let mut streams = trigger_streams.chain(self.consumers.values().map(|consumer| consumer.streams));
+        let (_, stream_ms) = self.last_stream.filter(|(_, stream_ms)| *stream_ms <= time_ms)?;
+        self.last_stream.filter(|_| streams.any(|streams| streams.contains(stream_ms)))
+    }
+
     /// The result of a restore that brings none of these readers, for this reason.
     pub fn left_behind(&self, why: &str) -> RestoredReaders {
         let triggers = self.trigger_names().into_iter().map(|name| format!("trigger {name}"));
@@ -113,7 +151,7 @@ impl Catalog {
     pub fn service(&self) -> Service {
         let of_table = |id: TableId| {
             let readers = self.archived_readers(id);
-            (!readers.is_empty()).then_some((id, readers))
+            (!readers.is_empty() || !readers.deleted.is_empty()).then_some((id, readers))
         };
         Service {
             keys: self.access_keys.iter().map(|(id, key)| (id.clone(), key.clone())).collect_tree(),
@@ -125,7 +163,22 @@ impl Catalog {
     /// The triggers and consumers that one of this cluster's tables has, or had when it was deleted.
     pub fn archived_readers(&self, id: TableId) -> Readers {
         let former = self.archive.former_readers.get(&id).cloned();
-        former.or_else(|| self.tables.get(&id).map(|table| self.readers_of(table))).unwrap_or_default()
+        let readers = former.or_else(|| self.tables.get(&id).map(|table| self.readers_of(table)));
+        let deleted = self.archive.deleted_readers.get(&id).cloned().unwrap_or_default();
+        Readers { deleted, ..readers.unwrap_or_default() }
+    }
+
+    /// Remembers a deleted reader of a table that can be restored.
+    pub(in crate::catalog) fn note_deleted_reader(&mut self, id: TableId, reader: DeletedReader) {
+        if self.format < format::SERVICE || !self.archive.restorable_tables().contains(&id) {
+            return;
+        }
+        let mut deleted = self.archive.deleted_readers.get(&id).cloned().unwrap_or_default();
+        deleted.push(reader);
+        if deleted.len() > DELETED_READERS_MAX {
+            deleted.remove(0);
+        }
+        self.archive.deleted_readers.insert(id, deleted);
     }
 
     /// The tables in use that have neither point-in-time recovery nor a backup.
@@ -136,7 +189,8 @@ impl Catalog {
     }
 
     fn readers_of(&self, table: &Table) -> Readers {
-        let mut readers = Readers::default();
+        let last_stream = table.latest_stream().map(|stream| (stream.view_type, stream.stream_ms));
+        let mut readers = Readers { last_stream, ..Readers::default() };
         for trigger in self.triggers.values().filter(|trigger| trigger.table == table.id) {
             let shards =
                 trigger.streams.shards(table).map(|shard| (shard, trigger.progress_in(table, shard)));
@@ -184,9 +238,10 @@ impl Catalog {
         let (now, was) = (&self.archive, &before.archive);
         let has_lost_records =
             now.histories.len() < was.histories.len() || now.backups.len() < was.backups.len();
-        if has_lost_records && !now.former_readers.is_empty() {
+        if has_lost_records && !(now.former_readers.is_empty() && now.deleted_readers.is_empty()) {
             let restorable = now.restorable_tables();
             self.archive.former_readers.retain(|table, _| restorable.contains(table));
+            self.archive.deleted_readers.retain(|table, _| restorable.contains(table));
         }
         let is_same = self.format == before.format
             && self.tables.changes_since(&before.tables).is_empty()

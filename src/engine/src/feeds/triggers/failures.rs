@@ -53,6 +53,14 @@ pub(crate) fn check(catalog: &Catalog, name: &TableName) -> Result<(), Error> {
     )))
 }
 
+/// Replaces DynamoDB's error for a missing table, which names no table.
+fn explained(node: &Node, name: &TableName, error: Error) -> Error {
+    if !matches!(error, Error::NotFound(_)) {
+        return error;
+    }
+    check(&node.catalog(), name).err().unwrap_or(error)
+}
+
 fn has_failure_key(schema: &KeySchema) -> bool {
     let is = |key: &KeyAttribute, name| key.name.as_str() == name && key.kind == KeyType::S;
     is(&schema.partition, PARTITION_KEY) && schema.sort.as_ref().is_some_and(|sort| is(sort, SORT_KEY))
@@ -66,7 +74,7 @@ pub(crate) async fn store(
     trigger_name: Option<&str>,
     given_up: &DiscardReport<'_>,
 ) -> Result<(), Error> {
-    let (catalog, table) = node.table(name).await?;
+    let (catalog, table) = node.table(name).await.map_err(|error| explained(node, name, error))?;
     let table = &catalog.tables[&table];
     if !has_failure_key(&table.key_schema) {
         return check(&catalog, name);
@@ -210,7 +218,7 @@ pub(crate) async fn list(
     after: Option<&str>,
     limit: usize,
 ) -> Result<(Vec<FailedRecord>, bool), Error> {
-    let (catalog, table) = node.table(name).await?;
+    let (catalog, table) = node.table(name).await.map_err(|error| explained(node, name, error))?;
     let table = &catalog.tables[&table];
     check(&catalog, name)?;
     let mut records = Vec::new();
