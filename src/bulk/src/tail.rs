@@ -86,7 +86,12 @@ pub fn run<'a>(
 async fn tail(global: &Global, client: &Client, arn: &str, arguments: Arguments) -> Result<(), Error> {
     if arguments.to.is_some() || !arguments.selection.is_empty() {
         let (limit, form) = (arguments.limit.unwrap_or(u64::MAX), arguments.form.form());
-        return search::run(global, client, arguments.search(arn)?, limit, form).await;
+        let search = arguments.search(arn)?;
+        if arguments.selection.writer().is_some() {
+            let from_ms = search.selection.as_ref().map_or(0, |selection| selection.from_ms);
+            search::warn_of_unrecorded_writers(client, arn, from_ms).await?;
+        }
+        return search::run(global, client, search, limit, form).await;
     }
     let from = arguments.from.unwrap_or(Start::Latest);
     let mut subscription = client.subscribe(arn, from.clone(), BTreeMap::new()).await?;

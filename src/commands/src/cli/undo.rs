@@ -11,7 +11,7 @@ use super::{
     flags::FormFlag,
     json::Form,
     output::{Output, counted, lines, print_line},
-    search::{SelectionFlags, parse_moment, quoted},
+    search::{SelectionFlags, parse_moment, quoted, warn_of_unrecorded_writers},
     tail::differences,
     ticker::Ticker,
     time::format_rfc3339,
@@ -109,15 +109,12 @@ impl Arguments {
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let selection = arguments.selection.within(arguments.from.max(1), arguments.to, arguments.form.form())?;
     let client = global.client()?;
-    if arguments.selection.writer().is_some()
-        && !client.describe_table(&arguments.table).await?.records_writers
-    {
-        eprintln!(
-            "warning: the table does not record writers, so --writer selects only changes from a time when it did"
-        );
+    let stream_arn = present_stream(&client, &arguments.table).await?;
+    if arguments.selection.writer().is_some() {
+        warn_of_unrecorded_writers(&client, &stream_arn, selection.from_ms).await?;
     }
     let request = UndoRequest {
-        stream_arn: present_stream(&client, &arguments.table).await?,
+        stream_arn,
         selection: Some(selection),
         partial_transactions: arguments.partial_transactions,
         expired: arguments.expired,
@@ -209,6 +206,12 @@ impl Printer {
     }
 
     fn finish(&self, followed: Result<(), Error>) -> Result<(), Error> {
+        let found_nothing = followed.is_ok() && self.last.changes == 0;
+        if let Some(name) = self.arguments.selection.writer().filter(|_| found_nothing) {
+            eprintln!(
+                "warning: no selected change names the writer {name:?}. `stream tail` shows the writer of each change"
+            );
+        }
         let printed = match self.output {
             Output::Json => self.end_json(),
             Output::Table if followed.is_ok() => self.summarize(),

@@ -53,7 +53,8 @@ fn orphaned(trigger: &Trigger, all: &[Trigger]) -> Option<Finding> {
     if !trigger.table_deleted {
         return None;
     }
-    let (name, table) = (name_of(trigger), &trigger.table_name);
+    let name = name_of(trigger);
+    let table = &trigger.table_name;
     let is_successor = |other: &&Trigger| {
         !other.table_deleted && other.table_name == *table && other.target == trigger.target
     };
