@@ -16,6 +16,9 @@ use crate::{
 /// Maximum number of names in a sentence; the others are only counted.
 const NAMES_MAX: usize = 5;
 
+/// Erasing that is later than this is reported. The alert in `deploy/alerts.yaml` has the same threshold.
+const ERASURE_BACKLOG_SECONDS_MAX: u64 = 600;
+
 const REBUILD_ADVICE: &str = "Replicas that have lost their items get them from an intact one. If that does not end, see \
                               \"Corruption\" in docs/recovery.md.";
 
@@ -42,6 +45,7 @@ pub(crate) fn of(
     findings.extend(describer.zone_findings(groups, zones));
     findings.extend(describer.change_findings());
     findings.extend(describer.security_findings());
+    findings.extend(describer.erasure_finding());
     findings.extend(super::archive::findings(catalog, view));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
     findings
@@ -146,6 +150,19 @@ impl Describer<'_> {
             ));
         }
         findings
+    }
+
+    /// Nodes whose logs keep trimmed records for longer than they should.
+    fn erasure_finding(&self) -> Option<Finding> {
+        let reports = self.view.reports.iter();
+        let late = reports.filter(|(_, report)| report.erasure_backlog_seconds > ERASURE_BACKLOG_SECONDS_MAX);
+        let names: Vec<String> = late.map(|(node, _)| self.name(*node)).collect();
+        if names.is_empty() {
+            return None;
+        }
+        let text = format!("Trimmed records are erased late from the log of {}.", listed(names));
+        let advice = "The node's log says why. Erasing needs some free space on the disk.";
+        Some(finding(Severity::Warning, text, advice))
     }
 
     fn of_catalog(&self, group: &GroupHealth) -> Option<Finding> {

@@ -32,6 +32,9 @@ pub struct NodeReport {
     /// Whether its data directory is encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
+    /// For how long trimmed records have been due to be erased from its log, seconds.
+    #[serde(default)]
+    pub erasure_backlog_seconds: u64,
     /// How it fares with the archive.
     #[serde(default)]
     pub archive: ArchiveReport,

@@ -318,6 +318,7 @@ impl NodeRequest for GetCondition {
             is_throttling: node.metrics().is_throttling(),
             foreign_joins: node.shared.foreign_joins.addresses(),
             is_encrypted: node.is_encrypted(),
+            erasure_backlog_seconds: node.log().erasure_backlog().as_secs(),
             archive: node.archive_report(),
             replicas,
         }
