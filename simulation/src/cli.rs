@@ -70,7 +70,7 @@ enum Command {
 /// Runs the command. Exit code 0: all is well; 1: a run failed, or too little was exercised; 2: the command could not
 /// be carried out.
 pub fn run(arguments: Arguments) -> ExitCode {
-    let done = match arguments.command {
+    let done = crate::runner::switches::check_variable().and_then(|()| match arguments.command {
         Command::Demo(demo) => demo.run(),
         Command::Run(run) => run.run(),
         Command::One(one) => one.run(),
@@ -80,7 +80,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
         Command::Shrink(shrink) => shrink.run(),
         Command::Mutants(mutants) => mutants.run(),
         Command::Costs(costs) => costs.run(),
-    };
+    });
     match done {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),

@@ -15,6 +15,27 @@ use crate::runner::mutant::{Mutant, Replacement, Sources};
 /// The variable with the name of the mutant that is on.
 pub const VARIABLE: &str = "MUTANT";
 
+/// The file that lists the mutants of a program, one on each line. It is empty except in the copy that has the mutants.
+const LIST_FILE: &str = "simulation/src/runner/built_in_mutants.txt";
+const BUILT_IN: &str = include_str!("built_in_mutants.txt");
+
+/// Errors: the environment asks for a mutant that this program does not have. Its runs would pass, and prove nothing.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the variable chooses the program's code, before any run begins"
+)]
+pub fn check_variable() -> anyhow::Result<()> {
+    check_name(&std::env::var(VARIABLE).unwrap_or_default(), BUILT_IN)
+}
+
+fn check_name(name: &str, built_in: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        name.is_empty() || built_in.lines().any(|line| line == name),
+        "{VARIABLE} is {name}, but this program was built without such a mutant: see `simulation mutants --help`"
+    );
+    Ok(())
+}
+
 /// The mutants of one program.
 #[derive(Default)]
 pub struct Switches {
@@ -49,7 +70,10 @@ impl Switches {
 
     /// The files that differ from the product's.
     pub fn merged(&self, sources: &Sources) -> BTreeMap<PathBuf, String> {
-        self.files.keys().map(|file| (file.clone(), self.merge(file, sources).0)).collect()
+        let bodies = self.files.values().flat_map(BTreeMap::values).flatten();
+        let list: String = bodies.flat_map(|(name, _)| [name.as_str(), "\n"]).collect();
+        let merged = self.files.keys().map(|file| (file.clone(), self.merge(file, sources).0));
+        merged.chain([(LIST_FILE.into(), list)]).collect()
     }
 
     /// The mutants that a compiler's errors, `path:line:column: …`, are about.
@@ -178,6 +202,13 @@ if {odd} {{ self % 2 == 1 }} else
 "
         );
         assert_eq!(merged[Path::new(FILE)], BEFORE.replace("-> bool { self % 2 == 0 }", &branches));
+    }
+
+    #[test]
+    fn only_a_mutant_of_the_program_can_be_switched_on() {
+        let merged = switches(&[("% 2", "% 3")]).expect("it fits").merged(&sources());
+        let list = &merged[Path::new(LIST_FILE)];
+        assert_eq!(["", "0", "1"].map(|name| check_name(name, list).is_ok()), [true, true, false]);
     }
 
     #[test]
