@@ -29,7 +29,7 @@ const (
 )
 
 var (
-	// ErrGap says that a consumer has missed changes: they were trimmed, or the stream was off.
+	// ErrGap says that a consumer has missed changes: they were trimmed, or the stream was off. Or a recovery may have lost some.
 	ErrGap = errors.New("the consumer has missed changes")
 	// ErrNoAnswer says that all attempts of 30 seconds have failed.
 	ErrNoAnswer = errors.New("no node answers; a write may have happened")
@@ -244,7 +244,8 @@ func (t Table) Consume(ctx context.Context, name string) Changes {
 			for ; ; answered() {
 				answer, err := stream.Recv()
 				batch := answer.GetBatch()
-				if err != nil || batch.GetGap() && !yield(nil, ErrGap) {
+				mayLackChanges := batch.GetGap() || batch.GetRecovered()
+				if err != nil || mayLackChanges && !yield(nil, ErrGap) {
 					return err
 				}
 				if len(batch.GetCopied()) > 0 {
@@ -255,7 +256,7 @@ func (t Table) Consume(ctx context.Context, name string) Changes {
 						return nil
 					}
 				}
-				if count := len(batch.GetRecords()); count > 0 || batch.GetGap() || batch.GetCopyEnd() {
+				if count := len(batch.GetRecords()); count > 0 || mayLackChanges || batch.GetCopyEnd() {
 					done := &v1.Acknowledge{ShardId: batch.ShardId, Batch: batch.Batch}
 					_ = stream.Send(&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Acknowledge{Acknowledge: done}})
 					_ = stream.Send(&v1.ConsumeRequest{Request: &v1.ConsumeRequest_Credit{Credit: uint32(count)}})

@@ -26,11 +26,13 @@ type Consume struct {
 type Batch struct {
 	Changes  []Change
 	Copied   []Item
-	HasGap   bool      // whether changes before it were missed, or lost in a recovery
+	HasGap   bool      // whether changes before it were missed, or are known to be lost in a recovery
 	Position string    // where the consumer is after it
 	Resolved time.Time // each change that is Committed up to it has been handed out here, or is acknowledged
 	ShardID  string    // empty for a resolved time
 	Attempt  int       // how often Process has handed these changes to this program, from 1
+
+	WasRecovered bool // whether a recovery before it may have lost changes that the consumer had got
 
 	token   string
 	number  uint64
@@ -45,7 +47,7 @@ func batchOf(message *v1.ConsumedBatch, call *pulledCall) *Batch {
 	batch := &Batch{
 		Changes: each(message.Records, changeOf), Copied: each(message.Copied, decode), HasGap: message.Gap,
 		Position: message.GetPosition(), ShardID: message.ShardId, Attempt: int(message.Attempt),
-		token: message.GetAcknowledgement(), number: message.Batch, call: call,
+		token: message.GetAcknowledgement(), number: message.Batch, call: call, WasRecovered: message.Recovered,
 	}
 	if batch.Attempt == 0 {
 		batch.Attempt = 1 // the node is of version 0.4
@@ -200,7 +202,7 @@ func (c *Consumer) NextContext(wait context.Context) (*Batch, error) {
 			c.member.stream.cancel()
 			return nil, err
 		}
-		if sizeOf(message) > 0 || message.Gap || message.CopyEnd || message.Resolved != nil {
+		if sizeOf(message) > 0 || message.Gap || message.Recovered || message.CopyEnd || message.Resolved != nil {
 			return batchOf(message, c.call), nil
 		}
 	}

@@ -19,7 +19,7 @@ var (
 	// ErrConditionFailed says that the item does not meet the condition of a write.
 	ErrConditionFailed = fmt.Errorf("%w: the condition has failed", ErrRejected)
 	// ErrGap says that a reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the
-	// cluster has lost changes that the reader had got, and with them its position.
+	// cluster may have lost changes that the reader had got.
 	ErrGap = fmt.Errorf("%w: changes were missed", ErrRejected)
 	// ErrCancelled says that a transaction has done nothing.
 	ErrCancelled = fmt.Errorf("%w: the transaction is cancelled", ErrRejected)

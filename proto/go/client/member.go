@@ -97,7 +97,7 @@ func (m *member) onFailure(wait context.Context, failed *failure) error {
 }
 
 func (m *member) gapError(batch *v1.ConsumedBatch) error {
-	if !batch.GetGap() || m.skipsGaps {
+	if !(batch.GetGap() || batch.GetRecovered()) || m.skipsGaps {
 		return nil
 	}
 	return &Error{Kind: ErrGap, Message: "by consumer " + m.open.Name + ", or lost in a recovery; SkipGaps goes on"}

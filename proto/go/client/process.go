@@ -43,7 +43,8 @@ type Process struct {
 // Process joins a consumer, and calls the handler with this program's share of its changes.
 //
 // A handler that returns nil acknowledges its batch. An error or a panic is logged, and the handler gets the same changes again
-// after a growing pause. Later changes of that shard wait meanwhile. A gap returns ErrGap, unless SkipGaps is set.
+// after a growing pause. Later changes of that shard wait meanwhile. A gap or a recovery returns ErrGap, unless
+// SkipGaps is set.
 //
 // Once ctx is done or the client is closed, running handlers finish, and Process returns nil. The handlers get ctx itself.
 // With UntilIdle, a deadline that comes before the consumer has caught up returns context.DeadlineExceeded.

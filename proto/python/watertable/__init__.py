@@ -30,7 +30,7 @@ _OPTIONS = [
 
 
 class Gap(Exception):
-    """A consumer has missed changes: they were trimmed, or the stream was off."""
+    """A consumer has missed changes: they were trimmed, or the stream was off. Or a recovery may have lost some."""
 
 
 class _Signer(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor, grpc.StreamStreamClientInterceptor):
@@ -170,8 +170,10 @@ class Table:
                         raise ValueError(f"consumer {name} is copying the table: read it with ConsumersStub")
                     if batch.gap and not skip_gaps:
                         raise Gap(f"consumer {name} has missed changes; skip_gaps=True goes on")
+                    if batch.recovered and not skip_gaps:
+                        raise Gap(f"a recovery may have lost changes that consumer {name} had got; skip_gaps=True goes on")
                     yield batch.records
-                    if batch.records or batch.gap or batch.copy_end:
+                    if batch.records or batch.gap or batch.recovered or batch.copy_end:
                         done = consumers.Acknowledge(shard_id=batch.shard_id, batch=batch.batch)
                         requests.put(consumers.ConsumeRequest(acknowledge=done))
                         requests.put(consumers.ConsumeRequest(credit=len(batch.records)))

@@ -29,7 +29,7 @@ const isPassing = (error: unknown) => (error instanceof grpc.ClientError
   ? [UNAVAILABLE, ABORTED, CANCELLED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED].includes(error.code)
   : ["AbortError", "TimeoutError"].includes((error as Error).name));
 
-/** A consumer has missed changes: they were trimmed, or the stream was off. */
+/** A consumer has missed changes: they were trimmed, or the stream was off. Or a recovery may have lost some. */
 export class Gap extends Error {}
 
 /** Signs calls with AWS's Signature Version 4. */
@@ -149,8 +149,9 @@ export class Table {
         for await (const { batch } of cluster.client(ConsumersDefinition).consume(requests)) {
           if (batch?.copied.length) throw new Error(`consumer ${name} is copying the table: read it with ConsumersDefinition`);
           if (batch?.gap && !skipGaps) throw new Gap(`consumer ${name} has missed changes; skipGaps goes on`);
+          if (batch?.recovered && !skipGaps) throw new Gap(`a recovery may have lost changes that consumer ${name} had got; skipGaps goes on`);
           yield batch?.records ?? [];
-          if (batch && (batch.records.length > 0 || batch.gap || batch.copyEnd)) {
+          if (batch && (batch.records.length > 0 || batch.gap || batch.recovered || batch.copyEnd)) {
             requests.write({ acknowledge: { shardId: batch.shardId, batch: batch.batch } });
             requests.write({ credit: batch.records.length });
           }

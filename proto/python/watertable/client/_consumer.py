@@ -60,8 +60,10 @@ class Batch:
     def __init__(self, message: consumers.ConsumedBatch, call: _Call | None) -> None:
         self.changes: list[Change] = [Change.of(record) for record in message.records]
         self.copied: list[Item] = [decode(item) for item in message.copied]
-        # Whether changes before it were missed, or lost in a recovery. Only with `skip_gaps`.
+        # Whether changes before it were missed, or are known to be lost in a recovery. Only with `skip_gaps`.
         self.has_gap: bool = message.gap
+        # Whether a recovery before it may have lost changes that the consumer had got. Only with `skip_gaps`.
+        self.was_recovered: bool = message.recovered
         # Where the consumer is after it. Only with `positions`.
         self.position: str | None = message.position or None
         # Only with `resolved`, and in a batch of its own: each change that is `committed` up to this time has been
@@ -136,7 +138,8 @@ class Consumer:
             if gap := self._member.gap_error(message):
                 self._member.cancel()
                 raise gap
-            if _size_of(message) or message.gap or message.copy_end or message.HasField("resolved"):
+            has_notice = message.gap or message.recovered or message.copy_end
+            if _size_of(message) or has_notice or message.HasField("resolved"):
                 return Batch(message, self._call)
         return None
 

@@ -113,7 +113,7 @@ class Member:
             raise errors.Unavailable("the consumer was interrupted: join it again at the position that is saved")
 
     def gap_error(self, batch: consumers.ConsumedBatch) -> errors.Gap | None:
-        if not batch.gap or self._skips_gaps:
+        if not (batch.gap or batch.recovered) or self._skips_gaps:
             return None
         what = "has missed changes, or a recovery has lost changes that it may have got"
         return errors.Gap(f"consumer {self._request.name} {what}; skip_gaps=True goes on")

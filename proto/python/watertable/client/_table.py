@@ -388,7 +388,8 @@ class Table:
         `stop`: an Event. Once it is set or the client is closed, running handlers finish, and this returns.
         `credit`: the most changes in a batch; by default 1,000, and 99 with `transactions`.
         `transactions`: the handler returns a Transaction, which is committed together with the acknowledgement.
-        `skip_gaps`: the handler gets a batch with `has_gap` after missed changes. Otherwise this raises Gap.
+        `skip_gaps`: the handler gets a batch with `has_gap` after missed changes, and one with `was_recovered` after a
+        recovery. Otherwise this raises Gap.
 
         The other options are those of `consume`."""
         request = opening(start, position, filters, projection, names)

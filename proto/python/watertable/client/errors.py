@@ -32,8 +32,8 @@ class ConditionFailed(Rejected):
 
 
 class Gap(Rejected):
-    """A reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the cluster has
-    lost changes that the reader had got, and with them its position."""
+    """A reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the cluster may
+    have lost changes that the reader had got."""
 
 
 class Cancelled(Rejected):

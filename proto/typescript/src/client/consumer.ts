@@ -55,8 +55,10 @@ class PulledCall {
 export class Batch<T = Item> {
     readonly changes: Change<T>[];
     readonly copied: T[];
-    /** Whether changes before it were missed, or lost in a recovery. Only with `skipGaps`. */
+    /** Whether changes before it were missed, or are known to be lost in a recovery. Only with `skipGaps`. */
     readonly hasGap: boolean;
+    /** Whether a recovery before it may have lost changes that the consumer had got. Only with `skipGaps`. */
+    readonly wasRecovered: boolean;
     /** Where the consumer is after it. Only with `positions`. */
     readonly position: string | undefined;
     /** Each change that is `committed` up to this time has been handed out here, or is acknowledged. */
@@ -74,6 +76,7 @@ export class Batch<T = Item> {
         this.changes = message.records.map((record) => changeOf<T>(record));
         this.copied = message.copied.map((item) => decode(item) as T);
         this.hasGap = message.gap;
+        this.wasRecovered = message.recovered;
         this.position = message.position;
         this.shardId = message.shardId;
         this.attempt = message.attempt || 1;
@@ -159,7 +162,7 @@ export class Consumer<T = Item> implements AsyncIterableIterator<Batch<T>> {
                 this.#member.cancel();
                 throw gap;
             }
-            if (sizeOf(message) > 0 || message.gap || message.copyEnd || message.resolved) {
+            if (sizeOf(message) > 0 || message.gap || message.recovered || message.copyEnd || message.resolved) {
                 const pulled = this.#pulled;
                 const { shardId, batch } = message;
                 return { value: new Batch<T>(message, (committed) => pulled?.acknowledge(shardId, batch, committed)) };

@@ -27,8 +27,8 @@ export class NotFound extends Rejected {}
 export class ConditionFailed extends Rejected {}
 
 /**
- * A reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the cluster has lost
- * changes that the reader had got, and with them its position.
+ * A reader has missed changes, because they were trimmed or the stream was off. Or a recovery of the cluster may have
+ * lost changes that the reader had got.
  */
 export class Gap extends Rejected {}
 

@@ -122,7 +122,7 @@ export class Member {
     }
 
     gapError(batch: ConsumedBatch): Gap | undefined {
-        if (!batch.gap || this.#skipsGaps) return undefined;
+        if (!(batch.gap || batch.recovered) || this.#skipsGaps) return undefined;
         const what = "has missed changes, or a recovery has lost changes that it may have got";
         return new Gap(`consumer ${this.open.name} ${what}; skipGaps goes on`);
     }

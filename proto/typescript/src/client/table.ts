@@ -322,7 +322,8 @@ export class Table<T = Item> {
      * Joins a consumer, and calls the handler with this program's share of its changes.
      *
      * A handler that returns acknowledges its batch. If it throws, the error is logged, and it gets the same changes
-     * again after a growing pause. Later changes of that shard wait meanwhile. A gap throws `Gap`, unless `skipGaps` is set.
+     * again after a growing pause. Later changes of that shard wait meanwhile. A gap or a recovery throws `Gap`, unless
+     * `skipGaps` is set.
      */
     async process(name: string, handler: Handler<T>, options: ProcessOptions<T> = {}): Promise<void> {
         const delivery = ConsumerDelivery.CONSUMER_DELIVERY_SEQUENTIAL;
