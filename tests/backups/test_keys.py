@@ -100,6 +100,22 @@ def test_a_restore_within_one_cluster_brings_no_deleted_key_back(new_site):
     assert list(keys_of(site)) == ["admin"]
 
 
+def test_a_repeated_restore_brings_no_deleted_key_back(new_site):
+    old = closed_site(new_site)
+    leaked_key = old.create_key("leaked")
+    old.destroy()
+
+    new = new_site()
+    new.run("restore", "--all", "--with-keys")
+    new.sign_in(old.access_key)
+    new.run("key", "delete", "leaked")
+    output = new.run("restore", "--all", "--with-keys")
+    assert list(keys_of(new)) == ["admin"]
+    assert "access key leaked is not restored again: it was deleted after an earlier restore" in output
+    with fails("UnrecognizedClientException"):
+        new.client(leaked_key).scan(TableName="users")
+
+
 def test_the_right_to_restore_tables_does_not_cover_triggers_or_keys(new_site, function, tmp_path):
     old = closed_site(new_site)
     old.create_trigger(function)

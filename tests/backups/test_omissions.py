@@ -5,6 +5,7 @@ import json
 import pytest
 from harness.nodes import until
 from harness.served import run
+from service import now
 
 
 @pytest.fixture
@@ -112,3 +113,71 @@ def test_a_failure_table_whose_name_is_taken_is_named(site, new_site):
     new = new_site()
     new.create(TableName="failures")
     assert "the failure table failures is not restored" in new.run("restore", "users", "--with-triggers")
+
+
+def test_a_restore_of_an_earlier_time_names_the_readers_that_were_deleted_since(site):
+    site.wait_until_archived()
+    before = now()
+    site.run("trigger", "delete", "verify")
+    site.run("consumer", "delete", "users", "index")
+    after = now()
+
+    restore = ["restore", "users", "--with-triggers"]
+    output = site.run(*restore, "--time", before, "--suffix", "_before")
+    assert "trigger verify is not restored: it was deleted at" in output
+    assert "consumer index is not restored: it was deleted at" in output
+    assert "it was deleted" not in site.run(*restore, "--time", after, "--suffix", "_after")
+    assert site.triggers() == {}
+
+
+def test_a_restore_names_the_triggers_that_were_paused_already(site, new_site, function):
+    site.create_trigger(function, "--paused", name="retired")
+    site.destroy()
+    [restored] = new_site().json("restore", "--all", "--with-triggers")["restores"]
+    assert sorted(restored["triggers"]) == ["retired", "verify"]
+    assert restored["notes"] == ["trigger retired was paused in the source, too"]
+
+
+def test_a_restore_of_a_backup_names_the_missing_failure_table(site, new_site):
+    site.run("trigger", "update", "verify", "--on-failure", "table:rejects")
+    site.run("backup", "create", "users", "nightly")
+    site.destroy()
+
+    new = new_site()
+    output = new.run("restore", "--backup", "nightly", "--with-triggers")
+    assert "the failure table rejects does not exist: restore or create it before you resume trigger verify" in output
+    assert "Table: rejects not found" in new.run("trigger", "failures", "verify", code=1)
+
+    # The output recommends this command.
+    new.run("trigger", "update", "verify", "--on-failure", "table:rejects")
+    assert new.json("trigger", "failures", "verify") == []
+
+
+def test_a_failure_table_that_is_younger_than_the_point_in_time_does_not_fail_a_restore(site, new_site):
+    site.sign_up(["ada"])
+    site.wait_until_archived()
+    site.run("table", "create", "failures", "--key", "TriggerId:S", "--sort", "FailureId:S")
+    before = now()
+    site.run("trigger", "update", "verify", "--on-failure", "table:failures")
+    until("the failure table has recovery", lambda: site.json("backup", "list", "failures")["windows"])
+    site.destroy()
+
+    new = new_site()
+    assert "table failures is skipped" in new.run("restore", "--all", "--time", before, "--dry-run")
+    output = new.run("restore", "--all", "--with-triggers", "--time", before)
+    assert "the failure table failures is not restored" in output
+    assert new.users() == ["ada"]
+    assert not new.exists("failures")
+
+
+def test_a_repeated_restore_does_not_describe_triggers_that_may_have_changed(site, new_site):
+    site.destroy()
+    new = new_site()
+    restore = ["restore", "--all", "--with-triggers"]
+    assert "trigger verify is restored, and paused" in new.run(*restore)
+    new.run("trigger", "resume", "verify")
+
+    output = new.run(*restore)
+    assert "table users was restored earlier, and is left as it is" in output
+    assert "trigger verify" not in output
+    assert new.triggers()["verify"]["enabled"]

@@ -1,7 +1,9 @@
 """A restored reader goes on where it was at the point in time, whatever has happened before the archive or since."""
 
+import json
+
 from harness.nodes import until
-from service import names, now, users_of
+from service import by_user, names, now, users_of
 
 WAITING = names("waiting", 10)
 
@@ -77,3 +79,30 @@ def test_the_preview_of_a_shorter_retention_counts_due_changes(new_site, functio
         return trigger_id in new.run("stream", "retention", "users", "1s", "--dry-run")
 
     until("the due changes are older than the new retention", names_the_trigger)
+
+
+def test_the_readers_of_a_stream_that_was_off_get_what_was_due(new_site, function):
+    site = new_site()
+    site.create_users()
+    site.create_trigger(function, "--paused")
+    site.read("consumer", "read", "users", "audit")
+    site.wait_until_archived()
+    site.sign_up(WAITING)
+    changes = site.stream()
+    site.run("stream", "disable", "users")
+    site.sign_up(["unrecorded"])
+    site.destroy()
+
+    new = new_site()
+    output = new.run("restore", "--all", "--with-triggers")
+    assert "trigger verify is restored" in output
+    assert "the stream was off at that time. It is on in the restored table" in output
+    new.sign_up(["new"])
+    changes += new.stream()
+    new.run("trigger", "resume", "verify")
+    function.wait_for([*WAITING, "new"])
+    assert by_user(function.received) == by_user(changes)
+
+    read = new.attempt("consumer", "read", "users", "audit", "--until-idle", "--output", "json")
+    assert by_user(map(json.loads, read.stdout.splitlines())) == by_user(changes)
+    assert "made while the stream was off" in read.stderr
