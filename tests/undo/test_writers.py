@@ -7,6 +7,7 @@ import pytest
 from conftest import mark
 from harness.closed import Cluster
 from harness.nodes import TIMEOUT_SECONDS
+from harness.served import new_name
 
 
 @pytest.fixture(scope="module")
@@ -30,6 +31,12 @@ def prices_in(db, table):
 
 def client_of_new_key(cluster, name):
     return cluster.client(cluster.run("key", "create", name, "--quiet"))
+
+
+def warnings_of(cluster, *words):
+    done = subprocess.run(cluster.command(*words), capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    assert done.returncode == 0, done
+    return "\n".join(line for line in done.stderr.splitlines() if line.startswith("warning:"))
 
 
 def test_only_the_writes_of_one_key_are_undone(cluster):
@@ -62,3 +69,37 @@ def test_a_table_without_writers_has_nothing_to_undo_by_writer(cluster):
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
     assert "does not record writers" in done.stderr
     assert prices_in(job, "plain") == {"tea": 0}
+
+
+def test_a_search_by_writer_warns_of_a_table_without_writers(cluster):
+    cluster.table("anonymous")
+    search = ["stream", "tail", "anonymous", "--from", mark(), "--to", "now"]
+    assert "does not record writers" in warnings_of(cluster, *search, "--writer", "admin")
+    assert warnings_of(cluster, *search) == ""
+
+
+@pytest.mark.parametrize("command", [["undo"], ["stream", "tail"]], ids=["undo", "tail"])
+def test_a_range_that_begins_before_writers_were_recorded_gets_a_warning(cluster, command):
+    table = new_name()
+    cluster.table(table)
+    db = cluster.client(cluster.admin)
+    before = mark()
+    put(db, table, tea=0)
+    cluster.run("stream", "writers", table, "on")
+    after = mark()
+    put(db, table, rice=0)
+
+    words = [*command, table, "--to", mark(), "--writer", "admin"]
+    assert "the first change of this range names no writer" in warnings_of(cluster, *words, "--from", before)
+    assert warnings_of(cluster, *words, "--from", after) == ""
+
+
+def test_an_undo_warns_of_a_misspelt_writer(cluster):
+    cluster.table("misspelt")
+    cluster.run("stream", "writers", "misspelt", "on")
+    db = cluster.client(cluster.admin)
+    since = mark()
+    put(db, "misspelt", tea=0)
+    warnings = warnings_of(cluster, "undo", "misspelt", "--from", since, "--writer", "amdin", "--yes")
+    assert 'no selected change names the writer "amdin"' in warnings
+    assert prices_in(db, "misspelt") == {"tea": 0}
