@@ -358,6 +358,27 @@ def test_a_copy_stays_in_order_if_the_stream_is_turned_off_and_on(node, table, h
     assert [record["dynamodb"]["NewImage"]["version"]["S"] for record in of_anna] == ["3"]
 
 
+def test_a_copy_that_is_paused_for_longer_than_the_retention_loses_nothing(node, table, hook):
+    node.run("stream", "retention", table.name, "3s", "--yes")
+    table.put("anna")
+    trigger = table.create_trigger(hook.url, "--paused", *FROM_SNAPSHOT)
+    table.put("ben")
+
+    def is_trimmed():
+        # The command fails if the trim comes while it reads.
+        tail = node.attempt("stream", "tail", table.name, "--from", "trim-horizon", "--until-idle", "--output", "json")
+        return tail.returncode == 0 and "ben" not in tail.stdout
+
+    until("the changes are trimmed", is_trimmed)
+    assert [shard["gap"] for shard in trigger.describe()["shards"]] == [False]
+
+    trigger.run("resume")
+    trigger.wait_until_idle()
+    assert sorted(hook.accepted_keys()) == ["anna", "ben"]
+    assert not trigger.describe()["lostMillis"]
+    assert node.warnings_about(trigger) == []
+
+
 def test_waiting_for_a_copy_fails_if_the_items_were_given_up(node, table, hook):
     table.put("anna")
     hook.respond = lambda call: 500 if call.records else 200

@@ -169,6 +169,20 @@ def test_later_batches_stay_small_after_a_413(table, hook):
     assert len(hook.refused()) == 1
 
 
+def test_batches_grow_again_after_a_passing_413(table, hook):
+    def refuse_once(_):
+        hook.respond_with(200)
+        return 413
+
+    hook.respond = refuse_once
+    keys = table.load(400, padding="x" * 100)
+    table.create_trigger(hook.url, "--from", "trim-horizon", "--batch-size", 4).wait_until_idle()
+    assert sorted(hook.accepted_keys()) == keys
+    sizes = [len(call.records) for call in hook.calls]
+    assert sizes[:2] == [4, 2]
+    assert 4 in sizes[2:]
+
+
 def test_copied_items_are_halved_too(table, hook):
     hook.respond = refuse_above(20_000)
     keys = table.load(32, padding="x" * 4000)
