@@ -13,14 +13,18 @@
 //!   There is nothing else to store, hand over or renew, and rotating the secret rotates the authority. The price: one
 //!   node can pose as another, and the secret must be too long to guess. Nodes trust each other fully in any case.
 //! - Certificates of nodes do not expire: a wrong clock must not cut a node off.
+//! - A certificate for clients that is [out of date](Validity) never replaces a valid one. But a node starts with it: the
+//!   other nodes need that node, and do not look at this certificate.
 //! - An [`Invitation`] is verified by computing it again, so it needs no state. It can be used until it expires.
 
 mod clients;
 mod invitation;
 mod nodes;
 mod port;
+mod validity;
 
 pub use clients::{Certificate, CertificateSource, Error, new_authority};
 pub use invitation::Invitation;
 pub use nodes::{SECRET_LEN_MIN, connector_with};
 pub use port::Tls;
+pub use validity::{OutOfDate, Validity};

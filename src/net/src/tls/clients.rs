@@ -19,6 +19,8 @@ use tokio_rustls::rustls::{
 };
 use watertable_core::catalog::{Authority, SecretText};
 
+use super::Validity;
+
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how many days a certificate that a node makes is valid. Browsers refuse those for years.
 const VALID_DAYS: u32 = 90;
@@ -63,6 +65,8 @@ pub enum Error {
 pub struct Certificate {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) config: Arc<ServerConfig>,
+    /// `None` if no certificate of the chain has dates that can be read.
+    pub(super) validity: Option<Validity>,
 }
 
 impl Certificate {
@@ -99,7 +103,8 @@ impl Certificate {
         let mut config =
             ServerConfig::builder().with_no_client_auth().with_single_cert(chain.clone(), key)?;
         config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
-        Ok(Self { chain, config: Arc::new(config) })
+        let validity = Validity::of_chain(&chain);
+        Ok(Self { chain, config: Arc::new(config), validity })
     }
 }
 

@@ -14,8 +14,9 @@ use tokio_rustls::{LazyConfigAcceptor, rustls::server::Acceptor};
 use watertable_wire::rpc::{Connector, Io, Remote, Secrets, SecureConnector};
 
 use super::{
-    Certificate, CertificateSource,
+    Certificate, CertificateSource, OutOfDate, Validity,
     nodes::{Mutual, NAME},
+    validity::check_replacement,
 };
 
 /// The first byte of a connection with TLS: the content type of a handshake. Source: RFC 8446, 5.1.
@@ -51,6 +52,23 @@ impl Tls {
             self.shown.send_replace(Some(certificate));
         }
         is_new
+    }
+
+    /// Like [`show`](Self::show), but keeps a valid certificate in place of one that clients would refuse at `now_ms`.
+    pub fn replace(&self, certificate: Certificate, now_ms: u64) -> Result<bool, OutOfDate> {
+        check_replacement(self.certificate_validity(), certificate.validity, now_ms)?;
+        Ok(self.show(certificate))
+    }
+
+    /// When the chain that clients see is valid. `None`: there is none yet, or its dates cannot be read.
+    pub fn certificate_validity(&self) -> Option<Validity> {
+        self.shown.borrow().as_ref()?.validity
+    }
+
+    /// The earliest expiry in the chain that clients see, ms since 1970. `None`: there is no chain yet, or its dates cannot
+    /// be read.
+    pub fn certificate_expires_ms(&self) -> Option<u64> {
+        self.certificate_validity().map(|validity| validity.expires_ms)
     }
 
     fn mutual(&self) -> Mutual {
