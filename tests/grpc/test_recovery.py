@@ -1,4 +1,4 @@
-"""Positions that the clients saved before `watertable recover` lost the latest changes."""
+"""What the clients report after `watertable recover`: for positions that they had saved, and for named consumers."""
 
 import contextlib
 import dataclasses
@@ -6,7 +6,8 @@ import dataclasses
 import pytest
 from conftest import Agent
 from harness.recoveries import ClusterLoss
-from test_scenarios import NEW_CLIENTS
+from harness.served import STREAM, Served, items, run
+from test_scenarios import NEW_CLIENTS, PROCESS
 
 KEPT = ["kept0", "kept1"]
 LOST = ["lost0", "lost1", "lost2"]
@@ -61,3 +62,35 @@ def test_changes_go_on_at_a_position_that_has_survived(story, start_plain, langu
     agent = start_plain(language, [story.loss.node.address])
     read = agent("changes", table=story.loss.table, position=story.kept["changes"], count=len(NEW))
     assert [it["id"]["S"] for it in read["items"]] == NEW
+
+
+@pytest.fixture(scope="module")
+def quiet_node(tmp_path_factory):
+    """A recovered node with the table `quiet`. Its consumers have read everything, and no change follows."""
+    with Served(tmp_path_factory.mktemp("quiet")) as node:
+        node.create(items("read"), TableName="quiet", StreamSpecification=STREAM)
+        for language in NEW_CLIENTS:
+            for call in "process", "consume":
+                node.run("consumer", "read", "quiet", f"{call}-{language}", "--until-idle")
+        node.stop()
+        run("recover", "--data", node.data, "--yes")
+        node.restart()
+        yield node
+
+
+def test_a_recovery_stops_process_until_the_program_accepts_it(quiet_node, start_plain, language):
+    agent = start_plain(language, [quiet_node.address])
+    options = PROCESS | {"table": "quiet", "name": f"process-{language}"}
+    for _ in range(2):
+        assert agent.error("process", **options) == "Gap"
+    [call] = agent("process", **options | {"skip_gaps": True})["calls"]
+    assert (call["recovered"], call["gap"], call["numbers"]) == (True, False, [])
+    assert agent("process", **options)["calls"] == []
+
+
+def test_a_recovery_stops_consume_until_the_program_accepts_it(quiet_node, start_plain, language):
+    agent = start_plain(language, [quiet_node.address])
+    name = f"consume-{language}"
+    assert agent.error("consume", table="quiet", name=name, count=1, acknowledge=True) == "Gap"
+    # Unlike `consume`, this call ends if the notice is gone.
+    assert agent.error("process", **PROCESS | {"table": "quiet", "name": name}) == "Gap"

@@ -18,6 +18,7 @@ LOST = [f"lost{number}" for number in range(8)]
 # There are more of these, so that the new log grows past every lost position.
 NEW = [f"new{number:02}" for number in range(40)]
 LOST_POSITION = "survived a recovery"
+RECOVERED = "the partition was recovered, so changes that this consumer got earlier may be lost"
 
 
 @dataclasses.dataclass
@@ -49,13 +50,14 @@ class Story:
 
 
 def read_consumer(node, table, name, *flags):
-    """The keys that a consumer gets, and the warnings of gaps that come with them."""
+    """The keys that a consumer gets, and the warnings that come with them."""
     words = ["consumer", "read", table, name, *flags, "--until-idle", "--output", "json"]
     done = node.attempt(*words)
     assert done.returncode == 0, done
     ids = [record["keys"]["id"] for record in json_lines(done.stdout)]
-    gaps = [line for line in done.stderr.splitlines() if not line.endswith("is read here")]
-    return ids, gaps
+    # Each line begins with the id of a shard.
+    warnings = [line.partition(": ")[2] for line in done.stderr.splitlines() if not line.endswith("is read here")]
+    return ids, warnings
 
 
 def search(node, shard, **members):
@@ -188,24 +190,28 @@ def test_the_next_page_of_a_search(story):
 
 
 def test_a_saved_position_of_a_consumer(story):
-    ids, gaps = read_consumer(story.node, story.table, "from-kept", "--from", story.kept.consumer_position)
-    assert (ids, gaps) == (NEW, [])
+    assert read_consumer(story.node, story.table, "from-kept", "--from", story.kept.consumer_position) == (NEW, [])
     read = ["consumer", "read", story.table, "from-lost", "--from", story.lost.consumer_position, "--until-idle"]
     assert LOST_POSITION in story.node.run(*read, code=1)
 
 
-@pytest.mark.parametrize("name", ["indexer", "sleeper"])
-def test_a_consumer_is_told_of_a_gap_once(story, name):
-    """Only `indexer` has got lost changes. But its checkpoints were lost with them, so the cluster cannot know that."""
-    ids, gaps = read_consumer(story.node, story.table, name)
+def test_a_consumer_that_got_no_lost_change_is_told_of_the_recovery_once_and_of_no_gap(story):
+    assert read_consumer(story.node, story.table, "sleeper") == (NEW, [RECOVERED])
+    assert read_consumer(story.node, story.table, "sleeper") == ([], [])
+
+
+def test_a_consumer_that_got_lost_changes_is_also_told_of_a_gap_if_the_cluster_knows_that(story):
+    ids, warnings = read_consumer(story.node, story.table, "indexer")
     assert ids == NEW
-    assert len(gaps) == 1
-    assert "recovery" in gaps[0]
-    assert read_consumer(story.node, story.table, name) == ([], [])
+    if isinstance(story.loss, PartitionLoss):
+        # Only here has the catalog survived that knew the consumer's position.
+        assert warnings.pop(0).startswith("changes before these were")
+    assert warnings == [RECOVERED]
+    assert read_consumer(story.node, story.table, "indexer") == ([], [])
 
 
 @pytest.mark.parametrize("unread", [[], ["unread"]], ids=["at the end", "behind"])
-def test_a_consumer_of_a_quiet_table_is_told_of_a_gap_once(tmp_path, unread):
+def test_a_consumer_of_a_quiet_table_is_told_of_the_recovery_once(tmp_path, unread):
     with Served(tmp_path) as node:
         table = node.create(items("read"), StreamSpecification=STREAM)
         read_consumer(node, table, "indexer")
@@ -214,8 +220,7 @@ def test_a_consumer_of_a_quiet_table_is_told_of_a_gap_once(tmp_path, unread):
         node.stop()
         run("recover", "--data", node.data, "--yes")
         node.restart()
-        ids, gaps = read_consumer(node, table, "indexer")
-        assert (ids, len(gaps)) == (unread, 1)
+        assert read_consumer(node, table, "indexer") == (unread, [RECOVERED])
         assert read_consumer(node, table, "indexer") == ([], [])
 
 

@@ -280,6 +280,7 @@ func process(ctx context.Context, table *client.Table, c call) (any, error) {
 	handle := func(_ context.Context, batch *client.Batch) error {
 		numbers := numbersIn(batch)
 		noted := map[string]any{"shard": batch.ShardID, "attempt": batch.Attempt, "numbers": numbers, "gap": batch.HasGap, "begun": time.Now().UnixMilli()}
+		noted["recovered"] = batch.WasRecovered
 		millis := c.Millis
 		mutex.Lock()
 		if calls = append(calls, noted); len(calls) == 1 {

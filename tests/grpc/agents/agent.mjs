@@ -96,6 +96,7 @@ async function processAll(table, call) {
     async function handler(batch) {
         const numbers = numbersIn(batch);
         const noted = { shard: batch.shardId, attempt: batch.attempt, numbers, gap: batch.hasGap, begun: Date.now() };
+        noted.recovered = batch.wasRecovered;
         await sleep(calls.push(noted) === 1 ? call.first_millis : call.millis);
         noted.ended = Date.now();
         if (numbers.includes(call.stop_at)) stop.abort();

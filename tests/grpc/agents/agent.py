@@ -127,6 +127,7 @@ async def process(client, table, call):
 
     def begin(batch):
         noted = {"shard": batch.shard_id, "attempt": batch.attempt, "numbers": numbers_in(batch), "gap": batch.has_gap}
+        noted["recovered"] = batch.was_recovered
         noted["begun"] = time.time() * 1000
         calls.append(noted)
         return noted, call["first_millis" if len(calls) == 1 else "millis"] / 1000
