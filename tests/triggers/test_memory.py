@@ -113,6 +113,22 @@ def test_functions_that_hang_do_not_hold_up_a_trigger_that_has_caught_up(node, t
             assert hanging.accepted() == [], "the record has arrived only after a hanging call had ended"
 
 
+def test_the_metric_shows_the_lag_of_a_trigger_that_waits_for_memory(node, hook):
+    table = Table(node, view="NEW_IMAGE")
+    table.put(*(f"user{number}" for number in range(8)), padding="x" * 300_000)
+    with Hook() as hanging:
+        hanging.respond = Gate(0)
+        # Each of these holds the whole backlog of 2.4 MB, until the budget is used up.
+        for number in range(17):
+            table.create_trigger(f"{hanging.origin}/{number}", "--from", "trim-horizon", "--call-timeout", "15m")
+        # Triggers with a backlog share seven eighths of the budget, and a read reserves 6 MiB.
+        full_bytes = (BUDGET_MIB * 7 / 8 - 6) * MIB
+        until("no further read fits into the budget", lambda: node.metric("trigger_memory_bytes") > full_bytes)
+        starved = table.create_trigger(hook.url, "--from", "trim-horizon")
+        until("the metric shows a lag", lambda: hook.calls or node.metric("trigger_lag_seconds", trigger=starved.id))
+        assert hook.calls == [], "the trigger did not have to wait for memory"
+
+
 def test_a_budget_that_is_too_small_is_refused(tmp_path):
     command = TriggerNode(tmp_path, "--trigger-memory-mib", BUDGET_MIB - 1).command
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
