@@ -3,7 +3,7 @@
 //!
 //! In this order:
 //! 1. *Repairs* (`repair`): replicas that are missing, on a node that is lost or leaving, or on their way to a node that
-//!    has failed.
+//!    has failed. A node that has a [successor](Catalog::successor_of) is lost at once, even while the planner is paused.
 //! 2. *Zones*: two replicas in one zone, while another zone has none.
 //! 3. *Replicas* are balanced by number, size and load (`balance`).
 //! 4. *Leaders* are balanced by number and load, once no replica moves.

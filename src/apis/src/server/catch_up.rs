@@ -1,4 +1,5 @@
-//! Whether the replicas of a node have caught up since it started, so that another node may be stopped.
+//! Whether the replicas of a node have caught up since it started, so that another node may be stopped. A node at
+//! the address of a dead member must first have taken over from that member: before, it has no replicas that could lag.
 //!
 //! Once they have, the result stays: a node that falls behind under load must not lose its clients to the others.
 
@@ -30,6 +31,9 @@ impl CatchUp {
     pub(crate) async fn is_done(&mut self, node: &Node) -> bool {
         if self.is_done {
             return true;
+        }
+        if node.awaits_takeover() {
+            return false;
         }
         let (inventories, catalog) = (node.inventories(true).await, node.catalog());
         if node.node_views().iter().any(|other| other.alive && !inventories.contains_key(&other.node)) {

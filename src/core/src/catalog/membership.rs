@@ -4,6 +4,10 @@
 //! nothing needs the node any more the catalog forgets it. Node ids are never reused: an id that was given out but is
 //! not a member belongs to a node that has left, and the other nodes reject its connections.
 //!
+//! A node that is down is replaced without an operator if it has a [successor](Catalog::successor_of) at its address. The
+//! catalog does not record that: it follows from the addresses and from who is alive. So older versions apply the same
+//! commands, and the roles are reversed if the old data directory returns before its node was forgotten.
+//!
 //! A partition that the node of a recovered cluster does not hold is empty from then on. It could be marked as lost
 //! instead; but then its table could not be scanned, written as a whole or refilled from a copy, and its items would
 //! be just as lost. It gets a new group, so that nothing known of the old one - sequence numbers, positions of
@@ -64,12 +68,71 @@ impl Catalog {
         self.partitions.values().filter(|it| it.replicas.contains(&node) || it.is_outgoing(node)).count()
     }
 
+    /// The other members that have the address of a node.
+    pub fn nodes_at_address_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let address = self.nodes.get(&node).map(|member| &member.address);
+        let others = self.nodes.values().filter(move |other| other.id != node);
+        others.filter(move |other| Some(&other.address) == address).map(|other| other.id)
+    }
+
+    /// The live node that has taken the address of a node that is down, as a pod does that has lost its volume. The node
+    /// that is down is not expected back, so it is replaced at once.
+    ///
+    /// Two nodes that hold the same partition have run side by side. If they have one address, then one of them has moved,
+    /// and the other may be about to start at a new address, too.
+    pub fn successor_of(&self, node: NodeId, is_alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        if is_alive(node) {
+            return None;
+        }
+        let shares_partition = |other: NodeId| {
+            let mut partitions = self.partitions.values();
+            partitions
+                .any(|partition| partition.replicas.contains(&node) && partition.replicas.contains(&other))
+        };
+        self.nodes_at_address_of(node)
+            .find(|other| is_alive(*other) && !self.leaving.contains(other) && !shares_partition(*other))
+    }
+
+    /// Whether the cluster still counts on a node that is down and had the address of `node`: for a replica, or as one of
+    /// the catalog's `voters`. Until then, `node` adds nothing to the failures that the cluster survives.
+    pub fn awaits_takeover(
+        &self,
+        node: NodeId,
+        voters: &BTreeSet<NodeId>,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let mut predecessors = self.nodes_at_address_of(node).filter(|other| !is_alive(*other));
+        predecessors.any(|predecessor| voters.contains(&predecessor) || self.replicas_on(predecessor) > 0)
+    }
+
+    /// A node that can be removed now, because it has a successor and nothing is left on it. `voters`: those of the catalog.
+    pub fn replaced_node(&self, voters: &BTreeSet<NodeId>, absent: &BTreeSet<NodeId>) -> Option<NodeId> {
+        // The removal of an absent node would cancel the one under way.
+        if !self.leaving.is_empty() {
+            return None;
+        }
+        let has_successor =
+            |node: NodeId| self.successor_of(node, |other| !absent.contains(&other)).is_some();
+        let is_empty = |node: NodeId| !voters.contains(&node) && self.replicas_on(node) == 0;
+        // Only an operator may give up the backups in a node's data directory.
+        let has_backups = |node: NodeId| self.archive.home == Some(node) && self.archive.has_own_records();
+        absent.iter().copied().find(|node| {
+            has_successor(*node)
+                && is_empty(*node)
+                && !has_backups(*node)
+                && self.check_removal(*node, absent).is_ok()
+        })
+    }
+
     pub(super) fn change_members(
         &mut self,
         command: MemberCommand,
         absent: &BTreeSet<NodeId>,
     ) -> Result<Outcome, Refusal> {
         match command {
+            // The operator who has started a successor may come after the automatic removal.
+            MemberCommand::Leave { node }
+                if self.format >= format::SERVICE && node.0 > 0 && self.has_left(node) => {}
             MemberCommand::Leave { node } => {
                 self.check_removal(node, absent)?;
                 if let Some(other) = self.leaving.iter().copied().find(|other| *other != node) {
@@ -273,3 +336,7 @@ impl Catalog {
 #[cfg(test)]
 #[path = "membership_test.rs"]
 mod tests;
+
+#[cfg(test)]
+#[path = "successor_test.rs"]
+mod successor_tests;

@@ -41,6 +41,8 @@ pub(super) struct Model<'a> {
 pub(super) struct NodeModel<'a> {
     pub state: NodeState,
     pub is_leaving: bool,
+    /// The live node that has taken its address, if it is down.
+    pub successor: Option<NodeId>,
     /// The partitions that the catalog assigns to it.
     pub partitions: Vec<&'a Partition>,
     pub held: Weight,
@@ -65,9 +67,19 @@ fn add(total: &mut Weight, weight: Weight, sign: f64) {
 
 impl<'a> Model<'a> {
     pub(super) fn new(catalog: &'a Catalog, observation: &'a Observation) -> Self {
+        let is_alive = |id: NodeId| observation.nodes.get(&id).is_some_and(|state| state.is_alive);
         let node = |id: &NodeId| {
             let state = observation.nodes.get(id).copied().unwrap_or_default();
-            (*id, NodeModel { state, is_leaving: catalog.leaving.contains(id), ..NodeModel::default() })
+            let successor = catalog.successor_of(*id, is_alive);
+            (
+                *id,
+                NodeModel {
+                    state,
+                    is_leaving: catalog.leaving.contains(id),
+                    successor,
+                    ..NodeModel::default()
+                },
+            )
         };
         let mean = |of: fn(&Usage) -> f64| {
             observation.usage.values().map(of).sum::<f64>() / catalog.partitions.len().max(1) as f64
@@ -197,6 +209,14 @@ impl<'a> Model<'a> {
         }
     }
 
+    /// Whether the pause of the planner holds a step back. A pause gives nodes time to return, which is of no use to a node
+    /// that has a successor.
+    pub(super) fn waits_for_resume(&self, assignment: &Assignment) -> bool {
+        let has_successor = |node: NodeId| self.nodes.get(&node).is_some_and(|node| node.successor.is_some());
+        let may_return = assignment.reason == Reason::Lost && !removed(assignment).any(has_successor);
+        self.plan.is_paused && (assignment.reason.is_balancing() || may_return)
+    }
+
     /// Adds a new step to the plan.
     pub(super) fn add_step(&mut self, partition: &Partition, assignment: Assignment) {
         let affected = match added(&assignment).chain(removed(&assignment)).collect::<Vec<_>>() {
@@ -209,7 +229,7 @@ impl<'a> Model<'a> {
         };
         let is_balancing = assignment.reason.is_balancing();
         let is_queued = self.lacks_slots(partition, &assignment)
-            || (self.plan.is_paused && (is_balancing || assignment.reason == Reason::Lost))
+            || self.waits_for_resume(&assignment)
             || (is_balancing && affected.iter().any(must_wait));
         if is_queued {
             affected.into_iter().for_each(|node| self.update(node, |node| node.has_queue = true));

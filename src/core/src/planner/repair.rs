@@ -51,7 +51,7 @@ impl Model<'_> {
     }
 
     fn must_wait(&self, partition: &Partition, assignment: &Assignment) -> bool {
-        self.lacks_slots(partition, assignment) || (self.plan.is_paused && assignment.reason == Reason::Lost)
+        self.lacks_slots(partition, assignment) || self.waits_for_resume(assignment)
     }
 
     /// Replaces the replica on a node that is down, full or leaving. `None`: there is no need, or not yet.
@@ -62,6 +62,7 @@ impl Model<'_> {
             node.state.is_full || is_down_for(TARGET_DOWN_MS_MAX.min(replace_after_ms.unwrap_or(u64::MAX)));
         let reason = match () {
             () if node.is_leaving => Reason::Leaving,
+            () if node.successor.is_some() => Reason::Lost,
             () if partition.is_incoming(old) && has_failed => Reason::Failed,
             () if node.state.is_alive || partition.is_incoming(old) => return Ok(None),
             () => Reason::Lost,
@@ -78,7 +79,11 @@ impl Model<'_> {
                 && partition.holders().contains(id)
         };
         let former = self.nodes.iter().find(is_ready).map(|(id, _)| *id);
-        let new = former.or_else(|| self.best_target(partition, &others, false));
+        // A successor that has come up in another zone competes with the other nodes.
+        let successor = node.successor.filter(|successor| {
+            self.may_receive(*successor, partition, false) && !self.catalog.shares_zone(*successor, &others)
+        });
+        let new = former.or(successor).or_else(|| self.best_target(partition, &others, false));
         if new.is_none() {
             // A live replica is given up only if the cluster has no other node at all.
             let is_spare = |(id, it): (&NodeId, &NodeModel<'_>)| {
@@ -93,9 +98,10 @@ impl Model<'_> {
                 return Err(Cause::NoMajority);
             }
         }
+        let may_return = reason == Reason::Lost && node.successor.is_none();
         match replace_after_ms {
-            None if reason == Reason::Lost => Err(Cause::NeverLost),
-            Some(ms) if reason == Reason::Lost && !is_down_for(ms) => {
+            None if may_return => Err(Cause::NeverLost),
+            Some(ms) if may_return && !is_down_for(ms) => {
                 Err(Cause::NotLostYet { in_ms: ms - node.state.for_ms })
             }
             Some(_) | None => Ok(Some(self.replacement(partition, old, new, reason))),

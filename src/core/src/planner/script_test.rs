@@ -1,6 +1,7 @@
 //! Golden scripts of the planner. `UPDATE_GOLDENFILES=1 cargo test planner` rewrites them; review the difference.
 //!
 //! - `join ZONE...`: one new node for each zone, `-` for none. It has been alive for an hour, unless tagged `[new]`.
+//! - `succeed NODE [zone=ZONE]`: the node goes down, and a new one joins at its address.
 //! - `table PARTITIONS [count=N]`; `usage GROUP... [mib=N] [log_mib=N] [load=N]`: of many keys, unless tagged `[one_key]`.
 //! - `down NODE [minutes=N]`, `up NODE`, `full NODE`, `free NODE mib=N`, `leave NODE`.
 //! - `replace_after MINUTES|never`, `pause`, `resume`, `split_size mib=N`.
@@ -34,6 +35,14 @@ impl Cluster {
     fn join(&mut self, zone: &str, state: NodeState) {
         self.catalog.add_sample_node(zone);
         self.observation.nodes.insert(NodeId(self.catalog.last_node), state);
+    }
+
+    fn succeed(&mut self, old: NodeId, zone: &str) {
+        let address = self.catalog.nodes[&old].address.clone();
+        self.observation.nodes.insert(old, NodeState::default());
+        self.join(zone, NodeState { for_ms: 0, ..ALIVE });
+        let node = NodeId(self.catalog.last_node);
+        self.catalog.execute(Command::Move { node, address, zone: zone.to_owned() });
     }
 
     fn is_alive(&self, node: &NodeId) -> bool {
@@ -161,6 +170,7 @@ impl Runner for Cluster {
                     .iter()
                     .for_each(|zone| self.join(zone.trim_matches('-'), NodeState { for_ms, ..ALIVE }));
             }
+            "succeed" => self.succeed(node()?, command.consume_args().take_key("zone").unwrap_or_default()),
             "table" => {
                 let partitions = words[0].parse()?;
                 (0..number("count").max(1)).for_each(|_| self.catalog.add_sample_table(partitions));

@@ -49,6 +49,10 @@ async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
     if catalog.is_planner_paused {
         lost.clear();
     }
+    // Like its replicas, the vote of a node that has a successor moves at once, even while the planner is paused.
+    let has_successor =
+        |member: &NodeId| catalog.successor_of(*member, |other| node.is_in_service(other)).is_some();
+    lost.extend(catalog.nodes.keys().copied().filter(has_successor));
     // A leaving node that has lost its vote while it was down must still learn where its replicas go: it may lead some.
     let is_needed = |it: &NodeId| node.is_alive(*it) && catalog.replicas_on(*it) > 0;
     let emptying = catalog.leaving.iter().copied().filter(is_needed).collect();
@@ -59,6 +63,7 @@ async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
         Some(step) => return change_membership(group, step).await,
         None => {}
     }
+    leaving::remove_replaced_node(node, &status.voters).await;
     let is_moving = leaving::step(node).await;
     reconcile_catalog(node, &catalog, is_moving).await;
 }

@@ -19,6 +19,16 @@ use crate::node::Node;
 /// A node may replace the leaving one as a voter if it lags by at most this many entries.
 const LAG_MAX: u64 = 4;
 
+/// Begins to remove a node whose successor has taken over. As a member that is down, it would hold up rotations and upgrades
+/// for ever. `voters`: those of the catalog.
+pub(super) async fn remove_replaced_node(node: &Node, voters: &BTreeSet<NodeId>) {
+    let Some(replaced) = node.catalog().replaced_node(voters, &node.dead_nodes()) else { return };
+    match node.command(Command::Member(MemberCommand::Leave { node: replaced })).await {
+        Ok(_) => tracing::info!(node = replaced.0, "removing a node: another one has taken over its address"),
+        Err(error) => tracing::debug!(%error, "could not remove a replaced node yet; retrying"),
+    }
+}
+
 /// Takes the next step of a removal. Returns `false` if no node is leaving, or none can leave now.
 pub(super) async fn step(node: &Node) -> bool {
     let catalog = node.catalog();
