@@ -21,18 +21,25 @@ x-node: &node
     WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:-local:local}
   stop_grace_period: 30s
 
+# All nodes have the same list to join. So node1 founds the cluster only if all are new, and rejoins if it loses its volume.
 services:
   node1:
     <<: *node
-    command: serve --listen 0.0.0.0:8000 --advertise node1:8000 --data /var/lib/watertable --bootstrap
+    command: >-
+      serve --listen 0.0.0.0:8000 --advertise node1:8000 --data /var/lib/watertable
+      --join node1:8000,node2:8000,node3:8000
     volumes: ["node1:/var/lib/watertable"]
   node2:
     <<: *node
-    command: serve --listen 0.0.0.0:8000 --advertise node2:8000 --data /var/lib/watertable --join node1:8000
+    command: >-
+      serve --listen 0.0.0.0:8000 --advertise node2:8000 --data /var/lib/watertable
+      --join node1:8000,node2:8000,node3:8000
     volumes: ["node2:/var/lib/watertable"]
   node3:
     <<: *node
-    command: serve --listen 0.0.0.0:8000 --advertise node3:8000 --data /var/lib/watertable --join node1:8000
+    command: >-
+      serve --listen 0.0.0.0:8000 --advertise node3:8000 --data /var/lib/watertable
+      --join node1:8000,node2:8000,node3:8000
     volumes: ["node3:/var/lib/watertable"]
 
   proxy:

@@ -1,4 +1,13 @@
 {{- $domain := printf "%s-nodes.%s.svc:8000" .Release.Name .Release.Namespace }}
+{{- /* With --reuse-values, the values that an earlier version of the chart did not have are missing. */}}
+{{- $archive := .Values.archive | default dict }}
+{{- $antiAffinity := .Values.antiAffinity | default "required" }}
+{{- if not (has $antiAffinity (list "required" "preferred")) }}
+{{- fail (printf "antiAffinity is %v, but must be required or preferred" $antiAffinity) }}
+{{- end }}
+{{- if and $archive.location $archive.claim }}
+{{- fail "set only one of archive.location and archive.claim" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,7 +25,13 @@ spec:
   template:
     metadata:
       labels: {{ include "labels" . }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
+      {{- with include "serviceAccountName" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -25,12 +40,35 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations: {{ toJson . }}
+      {{- end }}
+      {{- if eq $antiAffinity "required" }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ include "labels" . }}
+      {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ include "labels" . }}
+        {{- if .Values.zones }}
+        - maxSkew: 1
+          # With fewer zones, one of them would hold a majority.
+          minDomains: 3
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{ include "labels" . }}
+        {{- end }}
       containers:
         - name: watertable
           image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
@@ -46,6 +84,23 @@ spec:
             - --tls=/etc/tls/tls.crt
             - --tls-key=/etc/tls/tls.key
             {{- end }}
+            {{- if .Values.zones }}
+            - --zone=$(ZONE)
+            {{- end }}
+            {{- if $archive.claim }}
+            - --archive=/var/backups/watertable
+            {{- end }}
+            {{- with $archive.location }}
+            - {{ printf "--archive=%s" . | quote }}
+            {{- end }}
+            {{- with $archive.key }}
+            - {{ printf "--archive-key=%s" . | quote }}
+            {{- end }}
+            {{- range $name, $value := $archive.s3 }}
+            {{- if $value }}
+            - {{ printf "--s3-%s=%s" $name $value | quote }}
+            {{- end }}
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -55,10 +110,19 @@ spec:
             {{- if .Values.cacheMib }}
             - { name: WATERTABLE_CACHE_MIB, value: {{ .Values.cacheMib | int | quote }} }
             {{- end }}
+            {{- if .Values.zones }}
+            # Kubernetes copies this label from the machine to the pod. Before version 1.35, the variable is empty: no zone.
+            - name: ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           envFrom:
             - secretRef: { name: {{ .Values.existingSecret | default .Release.Name }} }
           ports: [{ name: api, containerPort: 8000 }]
           # Upgrades and drains stop the next pod once this one is ready, so its replicas must have caught up by then.
+          # On an empty volume, it must have taken over the replicas of its predecessor.
           readinessProbe:
             httpGet: { path: "/ready?caught-up", port: api, scheme: {{ if .Values.tlsSecret }}HTTPS{{ else }}HTTP{{ end }} }
             periodSeconds: 1
@@ -71,10 +135,26 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/watertable }
-      {{- with .Values.tlsSecret }}
+            {{- if .Values.tlsSecret }}
             - { name: tls, mountPath: /etc/tls, readOnly: true }
+            {{- end }}
+            {{- if $archive.claim }}
+            - { name: archive, mountPath: /var/backups/watertable }
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      {{- if or .Values.tlsSecret $archive.claim .Values.extraVolumes }}
       volumes:
+        {{- with .Values.tlsSecret }}
         - { name: tls, secret: { secretName: {{ . }} } }
+        {{- end }}
+        {{- with $archive.claim }}
+        - { name: archive, persistentVolumeClaim: { claimName: {{ quote . }} } }
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
