@@ -421,7 +421,8 @@ fn risk(consumer: &Consumer) -> String {
 
 fn print(output: Output, form: Form, batch: &ConsumedBatch) -> Result<(), Error> {
     if batch.gap {
-        eprintln!("{}: changes before these were trimmed, or made while the stream was off", batch.shard_id);
+        let causes = if batch.recovered { "lost in a recovery, trimmed," } else { "trimmed," };
+        eprintln!("{}: changes before these were {causes} or made while the stream was off", batch.shard_id);
     }
     if batch.recovered {
         eprintln!(

@@ -490,8 +490,8 @@ impl OwnedShard {
             self.page = Some(BufferedPage { records: rest, is_copy, end: page.end });
         }
         self.sent = position.clone();
-        // Clients of 0.4 do not know this notice, so they would never acknowledge it. None of them is sequential.
-        let has_notice = sending.was_recovered && self.delivery == Delivery::Sequential;
+        // Clients of 0.4 do not know this notice, so they would never acknowledge it. They all have batches pushed.
+        let has_notice = sending.was_recovered && self.delivery != Delivery::Push;
         let needs_acknowledgement =
             !sending.records.is_empty() || sending.copy_ends || sending.has_gap || has_notice;
         match self.unacknowledged.back_mut() {
