@@ -62,6 +62,11 @@ pub fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
+/// Whether the error of a read says that the disk cannot read those bytes, or that the file system has found them damaged.
+pub fn is_bad_sector(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG))
+}
+
 /// Milliseconds since the machine was booted. Unlike the standard library's clock, it runs while the machine sleeps.
 pub fn monotonic_ms() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };

@@ -29,7 +29,13 @@ pub struct CatalogStore {
 impl CatalogStore {
     /// Opens the store in the directory `path`, which is created if missing.
     pub fn open(path: &Path, encryption: Option<&Encryption>) -> Result<Self, Error> {
-        catch_damage("open the catalog", || Self::open_engine(path, encryption))
+        let opened = catch_damage("open the catalog", || Self::open_engine(path, encryption));
+        let path = path.join(if encryption.is_some() { "redb" } else { "sled" });
+        opened.map_err(|error| match error {
+            Error::Io { source, .. } => Error::Catalog { path, is_damaged: false, source: source.into() },
+            Error::Corrupt { source, .. } => Error::Catalog { path, is_damaged: true, source: source.into() },
+            other => other,
+        })
     }
 
     fn open_engine(path: &Path, encryption: Option<&Encryption>) -> Result<Self, Error> {
@@ -127,6 +133,18 @@ mod tests {
     }
 
     #[test]
+    fn a_start_that_was_cut_off_does_not_keep_the_store_from_opening() {
+        let directory = tempfile::tempdir().unwrap();
+        let catalog = CatalogStore::open(directory.path(), None).unwrap();
+        catalog.put(b"table", b"users").unwrap();
+        catalog.flush().unwrap();
+        drop(catalog);
+        std::fs::write(directory.path().join("sled/snap.7FFFFFFFFFFFFFFF.generating"), "").unwrap();
+        let catalog = CatalogStore::open(directory.path(), None).unwrap();
+        assert_eq!(catalog.get(b"table").unwrap(), Some(bytes("users")));
+    }
+
+    #[test]
     fn keeps_what_it_is_given() {
         everywhere(|catalog| {
             catalog.put(b"b/2", b"x").unwrap();
@@ -164,7 +182,10 @@ mod tests {
         drop(CatalogStore::open(directory.path(), None).unwrap());
         let conf = directory.path().join("sled").join("conf");
         std::fs::write(&conf, b"nonsense and more of it").unwrap();
-        assert!(matches!(CatalogStore::open(directory.path(), None), Err(Error::Corrupt { .. })));
+        assert!(matches!(
+            CatalogStore::open(directory.path(), None),
+            Err(Error::Catalog { is_damaged: true, .. })
+        ));
         assert_eq!(std::fs::read(&conf).unwrap(), b"nonsense and more of it");
     }
 

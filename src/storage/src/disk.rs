@@ -8,7 +8,7 @@ use bytes::Bytes;
 use watertable_core::partition::Visit;
 
 use super::batch::{Bounds, Writes};
-use super::{Error, Reclaimed, Trouble};
+use super::{Error, FileId, Reclaimed, Trouble, VerifiedFile};
 
 /// An open engine. The provided methods suit one that has no work in the background.
 pub(super) trait Disk: Send + Sync {
@@ -71,6 +71,11 @@ pub(super) trait Disk: Send + Sync {
     /// Why the work in the background fails.
     fn trouble(&self) -> Option<Trouble> {
         None
+    }
+
+    /// See [`Repair::verify_file`](super::Repair::verify_file).
+    fn verify_file(&self, _after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        Ok(None)
     }
 
     /// Whether its work in the background is far behind the writes.

@@ -19,9 +19,8 @@ pub enum Error {
         source: std::io::Error,
     },
 
-    /// The engine found its own files damaged, or has stopped because of an earlier failure. Call
-    /// [`Items::condemn`](super::Items::condemn), which makes the next start quarantine the store, and stop the process.
-    /// (The catalog's store is never quarantined: an operator has to look.)
+    /// The engine found its own files damaged, or the keys lie in a hole that such damage has left. Read another replica.
+    /// [`Repair`](super::Repair) makes the store whole again.
     #[error("item store: could not {doing}, because its files are damaged")]
     Corrupt {
         /// What was being done.
@@ -29,6 +28,17 @@ pub enum Error {
         /// The engine's error.
         #[source]
         source: Damage,
+    },
+
+    /// The catalog's store does not open. It is never quarantined: an operator has to look.
+    #[error("the catalog's store in {path} {}", if *is_damaged { "is damaged" } else { "does not open" })]
+    Catalog {
+        /// The engine's directory.
+        path: PathBuf,
+        /// Whether its files are damaged. Otherwise the disk or the system has failed, and the files may be intact.
+        is_damaged: bool,
+        /// The engine's or the system's error.
+        source: Box<dyn std::error::Error + Send + Sync>,
     },
 
     /// Another process has the store open. Do not touch it: refuse to start.
@@ -115,14 +125,31 @@ pub enum Damage {
     /// The engine returned a key or value that this module does not write.
     #[error("unknown kind of key or value")]
     Alien,
+    /// A file fails a check of our own.
+    #[error("{path} {what}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with the file, as the rest of a sentence.
+        what: String,
+    },
+    /// The keys lie in a hole.
+    #[error("the items are still to be fetched from another replica")]
+    Hole,
 }
 
 impl Damage {
     /// Whether an error of the system means damage: files that are missing, too short or invalid. Any other error comes
     /// from the disk or the system, and the files may be intact.
     pub(super) fn explains(error: &std::io::Error) -> bool {
-        use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-        [InvalidData, NotFound, UnexpectedEof].contains(&error.kind())
+        use std::io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
+        // The engines seek back from the end of a file. In an empty file, that is an invalid argument.
+        [InvalidData, InvalidInput, NotFound, UnexpectedEof].contains(&error.kind())
+    }
+
+    /// The same for an error that is known to come from a read. A bad sector is then damage, too.
+    pub(super) fn explains_read(error: &std::io::Error) -> bool {
+        Self::explains(error) || watertable_platform::is_bad_sector(error)
     }
 }
 

@@ -5,6 +5,7 @@
 //! One keyspace holds everything, because items and states must become visible at the same moment.
 
 pub(super) mod blobs;
+mod files;
 pub(super) mod levels;
 pub(super) mod merger;
 pub(super) mod reaper;
@@ -12,7 +13,7 @@ pub(super) mod relocation;
 pub(super) mod writeback;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use watertable_core::partition::Visit;
 
 use super::{
-    Error, Reclaimed, Trouble,
+    Error, FileId, Reclaimed, Trouble, VerifiedFile,
     batch::{Bounds, directed},
     directory::sync_names,
     disk::{Size, VisitSize},
@@ -57,6 +58,7 @@ pub(super) struct Fjall {
     merger: Merger,
     _reaper: Reaper,
     _database: Database,
+    path: PathBuf,
     keyspace: Keyspace,
     levels: Published,
     writeback: Writeback,
@@ -68,8 +70,8 @@ pub(super) struct Fjall {
 impl Fjall {
     /// Opens or creates the store in `path`.
     pub(crate) fn open(path: &Path, cache_bytes: u64, free_bytes: FreeBytes) -> Result<Self, Error> {
+        files::prepare(path, create)?;
         let opened = || -> Result<Self, ::fjall::Error> {
-            require_markers(path)?;
             let levels = Published::default();
             let writeback = Writeback::new(levels.clone(), free_bytes.clone());
             let merges = writeback.clone();
@@ -80,6 +82,10 @@ impl Fjall {
                 .max_cached_files(Some(OPEN_FILES_MAX))
                 .open()?;
             let keyspace = database.keyspace("items", options)?;
+            if keyspace.tree.get_highest_seqno().is_some_and(|highest| highest >= database.seqno()) {
+                let what = "new writes would get lower sequence numbers than the tables have";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, what).into());
+            }
             sync_names(keyspace.path())?;
             sync_names(path)?;
             levels.update(&keyspace).check_blob_links()?;
@@ -90,6 +96,7 @@ impl Fjall {
                 merger,
                 _reaper: reaper,
                 _database: database,
+                path: path.to_owned(),
                 keyspace,
                 levels,
                 writeback,
@@ -101,7 +108,7 @@ impl Fjall {
             Ok(opened) => Ok(opened),
             Err(::fjall::Error::Locked) => Err(Error::Locked { path: path.to_path_buf() }),
             Err(::fjall::Error::InvalidVersion(Some(_))) => Err(Error::Foreign { path: path.to_path_buf() }),
-            Err(error) => Err(failed("open")(error)),
+            Err(error) => Err(files::explain(path, failed("open")(error))),
         }
     }
 
@@ -128,23 +135,11 @@ impl Fjall {
     }
 }
 
-/// fjall takes a keyspace without these files for one that was never finished, and deletes it. Errors: `NotFound` if the
-/// keyspace has tables, which counts as damage.
-fn require_markers(path: &Path) -> std::io::Result<()> {
-    let keyspaces = path.join("keyspaces");
-    if !keyspaces.try_exists()? {
-        return Ok(());
-    }
-    for keyspace in std::fs::read_dir(&keyspaces)? {
-        let keyspace = keyspace?.path();
-        if std::fs::read_dir(keyspace.join("tables")).is_ok_and(|mut tables| tables.next().is_some()) {
-            // Keyspace 0 has the names of the others.
-            for marker in [path.join("version"), keyspaces.join("0/current"), keyspace.join("current")] {
-                std::fs::metadata(marker)?;
-            }
-        }
-    }
-    Ok(())
+/// Makes an empty store, and closes it.
+fn create(path: &Path) -> Result<(), Error> {
+    let database =
+        Database::builder(path).worker_threads_unchecked(0).open().map_err(failed("create its files"))?;
+    database.keyspace("items", options).map(drop).map_err(failed("create its files"))
 }
 
 impl Tables for Fjall {
@@ -198,6 +193,21 @@ impl Tables for Fjall {
 
     fn trouble(&self) -> Option<Trouble> {
         self.merger.trouble()
+    }
+
+    fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        // The files of this list stay until it is dropped.
+        let levels = self.levels.get();
+        let tables =
+            levels.tables().map(|table| (FileId(0, table.id()), table.path.as_path(), table.checksum()));
+        let blobs = levels.blob_files().map(|file| (FileId(1, file.id()), file.path(), file.checksum()));
+        let next = tables.chain(blobs).filter(|(id, ..)| Some(*id) > after).min_by_key(|(id, ..)| *id);
+        let Some((id, path, checksum)) = next else {
+            let _unchanging = self.keyspace.tree.get_version_history_lock();
+            return files::check_lists(&self.path).map(|()| None);
+        };
+        let bytes = files::check_file(path, checksum.into_u128())?;
+        Ok(Some(VerifiedFile { id, bytes }))
     }
 
     fn view(&self) -> Arc<Levels> {

@@ -1,9 +1,12 @@
-//! The key ranges hidden from readers, because an import or a removal is in progress in them.
+//! The key ranges hidden from readers, because an import or a removal is in progress in them. The holes (`holes`) are kept
+//! beside them, so that a reader gets both as of one moment.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use watertable_core::{model::id::GroupId, partition::Span};
+
+use super::holes::Holes;
 
 /// A range of item keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,9 +57,31 @@ pub(super) struct Hidden(Arc<Ranges>);
 struct Ranges {
     by_group: BTreeMap<GroupId, Vec<KeyRange>>,
     by_start: BTreeMap<Bytes, KeyRange>,
+    holes: Holes,
+    /// How often the holes have changed.
+    holes_version: u64,
 }
 
 impl Hidden {
+    pub(crate) fn holes(&self) -> &Holes {
+        &self.0.holes
+    }
+
+    pub(crate) fn holes_version(&self) -> u64 {
+        self.0.holes_version
+    }
+
+    pub(crate) fn set_holes(&mut self, holes: Holes) {
+        let ranges = Arc::make_mut(&mut self.0);
+        ranges.holes = holes;
+        ranges.holes_version += 1;
+    }
+
+    /// The groups that hide ranges, with those ranges.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &[KeyRange])> {
+        self.0.by_group.iter().map(|(group, ranges)| (*group, ranges.as_slice()))
+    }
+
     /// Whether the item at `key` must not be seen.
     pub(crate) fn hides(&self, key: &[u8]) -> bool {
         let mut begun = self.0.by_start.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
@@ -79,14 +104,14 @@ impl Hidden {
     /// Hides a group's ranges.
     pub(crate) fn insert(&mut self, group: GroupId, ranges: Vec<KeyRange>) {
         self.remove(group);
-        let Ranges { by_group, by_start } = Arc::make_mut(&mut self.0);
+        let Ranges { by_group, by_start, .. } = Arc::make_mut(&mut self.0);
         by_start.extend(ranges.iter().map(|range| (range.from.clone(), range.clone())));
         by_group.insert(group, ranges);
     }
 
     /// Shows a group's ranges again.
     pub(crate) fn remove(&mut self, group: GroupId) {
-        let Ranges { by_group, by_start } = Arc::make_mut(&mut self.0);
+        let Ranges { by_group, by_start, .. } = Arc::make_mut(&mut self.0);
         for range in by_group.remove(&group).unwrap_or_default() {
             by_start.remove(&range.from);
         }

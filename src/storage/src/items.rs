@@ -9,7 +9,7 @@ use watertable_core::{
     partition::{Batch, Span, View},
 };
 
-use super::Error;
+use super::{Error, Repair};
 
 /// The items of all groups of a node, and each group's state. Reading it directly ([`View`]) reads the live items: a
 /// single `get` or `range` sees only whole batches, but there may be a commit between two of them.
@@ -103,8 +103,12 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// Whether reads are likely to wait for the disk at present. Each of them then takes a thread. Never blocks.
     fn is_cold(&self) -> bool;
 
-    /// Whether the store has been found damaged, also before it was last opened.
+    /// Whether some items may be unreadable: the store has been found damaged, also before it was last opened, and is not
+    /// repaired yet.
     fn is_damaged(&self) -> bool;
+
+    /// The interface for repairs.
+    fn repair(&self) -> &dyn Repair;
 
     /// Makes the next open quarantine the store and begin with an empty one.
     fn condemn(&self) -> Result<(), Error>;

@@ -2,6 +2,7 @@
 //!
 //! | first byte | rest of the key      | value                                                        |
 //! |------------|----------------------|--------------------------------------------------------------|
+//! | `h`        | nothing              | the ranges of the holes, as for `x`. Since format 17         |
 //! | `i`        | item key             | stored item                                                  |
 //! | `s`        | group id, u64 BE     | the group's state                                            |
 //! | `x`        | group id, u64 BE     | ranges being emptied, see below                              |
@@ -24,6 +25,8 @@ const STATE: u8 = b's';
 const EMPTYING: u8 = b'x';
 /// The stored key of the count of garbage. Versions that do not know it never look there.
 pub(super) const GARBAGE: &[u8] = b"z";
+/// The stored key of the holes.
+pub(super) const HOLES: &[u8] = b"h";
 
 const NO_END: u8 = 0;
 /// Written by versions with one range for each group.

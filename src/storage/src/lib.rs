@@ -16,6 +16,8 @@
 //!   range from readers (`store`) ensure that. `Items::import_begin` says exactly what a crash leaves.
 //! - *Nothing is silently emptied.* A damaged item store is renamed, logged and reported (`Opened`), then an empty one
 //!   is opened. A locked store, or one of another engine, is refused. A damaged catalog store is always refused.
+//! - *Damage stays where it is.* A read that meets damage fails, and all other items can still be read. A store that is open is
+//!   repaired while it is in use (`repair`).
 //! - *A full disk harms nothing.* A round or a merge that finds no room is tried again, and reads go on. The node refuses
 //!   writes meanwhile (`Items::trouble`), and earlier if the next merge might not fit (`Items::reserve_bytes`).
 //! - *Space comes back.* Removals count what they delete, on disk, until `Items::reclaim` has returned it to the file
@@ -59,18 +61,22 @@ mod engine;
 mod error;
 mod fjall;
 mod hidden;
+mod holes;
 mod items;
 mod keys;
 mod memory;
 mod open;
 mod recent;
 mod redb;
+mod repair;
+mod replaceable;
 mod rounds;
 mod scratch;
 mod simulated;
 mod sled;
 mod space;
 mod store;
+mod successors;
 mod watch;
 
 #[cfg(test)]
@@ -80,6 +86,8 @@ mod contract;
 #[cfg(test)]
 mod open_test;
 #[cfg(test)]
+mod repair_test;
+#[cfg(test)]
 mod space_test;
 #[cfg(test)]
 mod store_test;
@@ -88,8 +96,10 @@ pub use aside::aside;
 pub use catalog::CatalogStore;
 pub use engine::Engine;
 pub use error::Error;
+pub use holes::next_key;
 pub use items::{Items, ItemsView, Reclaimed, Trouble};
 pub use memory::MemoryItems;
 pub use open::{Opened, keep_condemned, open};
+pub use repair::{FileId, Repair, Salvaged, VerifiedFile};
 pub use scratch::SpillingScratch;
 pub use simulated::{ItemsFault, SimulatedItems};

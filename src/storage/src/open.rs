@@ -7,6 +7,9 @@
 //! | `sled`, an empty file       | `fjall` has blob files, which older versions misread   |
 //! | `<engine>.damaged`          | the store was found damaged, and is still in use       |
 //! | `<engine>.condemned`        | it is damaged, and is quarantined at the next open     |
+//! | `<engine>.<n>`              | the new files of a salvage; renamed at the next open   |
+//! | `<engine>.unfinished-<n>`   | those files are not complete, and do not count         |
+//! | `<engine>.replaced-<n>`     | files that a salvage has replaced, while holes remain  |
 //! | `<engine>.quarantined-<n>`  | a store that did not open; for a human to look at      |
 
 use std::collections::BTreeSet;
@@ -28,6 +31,7 @@ use super::rounds::Rounds;
 use super::sled::Sled;
 use super::space::FreeBytes;
 use super::store::Store;
+use super::successors::{self, Directories};
 use super::watch::{Watch, create_marker};
 use super::{Error, Items, MemoryItems};
 
@@ -59,6 +63,7 @@ pub fn open(
     }
     let lock = Arc::new(DirectoryLock::take(path)?);
     refuse_other(engine, path)?;
+    successors::settle(engine, path).map_err(io("open"))?;
     let directory = path.join(engine.name());
     let condemned = condemned(engine, path);
     let attempt = if condemned.exists() && directory.exists() {
@@ -73,6 +78,10 @@ pub fn open(
             let why = &error as &dyn std::error::Error;
             tracing::warn!(error = why, path = %aside.display(), "item store quarantined");
             (open_engine(engine, &directory, cache_bytes, encryption, &lock)?, Some(aside))
+        }
+        Err(Error::Io { doing, source }) => {
+            let source = std::io::Error::new(source.kind(), format!("{}: {source}", directory.display()));
+            return Err(Error::Io { doing, source });
         }
         Err(error) => return Err(error),
     };
@@ -118,6 +127,38 @@ fn keep_older_versions_out(directory: &Path) -> std::io::Result<()> {
     create_marker(&directory.with_file_name(Engine::Sled.name()))
 }
 
+/// All that is needed to open an engine, except its directory.
+struct EngineSettings {
+    engine: Engine,
+    cache_bytes: u64,
+    encryption: Option<Encryption>,
+    lock: Arc<DirectoryLock>,
+}
+
+impl EngineSettings {
+    fn open(&self, directory: &Path) -> Result<Box<dyn Disk>, Error> {
+        // The directory of an engine may be replaced, but that of the store stays.
+        let free_bytes = FreeBytes::of(directory.parent().unwrap_or(directory));
+        let lock = self.lock.clone();
+        Ok(match self.engine {
+            Engine::Fjall => {
+                let fjall = Fjall::open(directory, self.cache_bytes, free_bytes)?;
+                if fjall.has_blobs() {
+                    keep_older_versions_out(directory).map_err(io("open"))?;
+                }
+                Box::new(Rounds::new(fjall, lock)?)
+            }
+            Engine::Redb => {
+                let encryption = self.encryption.as_ref().ok_or(Error::NoKey)?;
+                let redb = Redb::open(directory, self.cache_bytes, encryption, "items", free_bytes)?;
+                Box::new(Rounds::new(redb, lock)?)
+            }
+            Engine::Sled => Box::new(Sled::open(directory, self.cache_bytes, lock)?),
+            Engine::Memory => unreachable!("items in memory have no directory"),
+        })
+    }
+}
+
 /// Opens an engine. All engines panic on some kinds of damage, so a panic counts as damage.
 fn open_engine(
     engine: Engine,
@@ -133,25 +174,17 @@ fn open_engine(
     }
     let damage = Watch::with_marker(marker);
     let open = |unreadable: &mut BTreeSet<GroupId>| {
-        let (free_bytes, lock) = (FreeBytes::of(directory), lock.clone());
-        let disk: Box<dyn Disk> = match engine {
-            Engine::Fjall => {
-                let fjall = Fjall::open(directory, cache_bytes, free_bytes)?;
-                if fjall.has_blobs() {
-                    keep_older_versions_out(directory).map_err(io("open"))?;
-                }
-                Box::new(Rounds::new(fjall, lock)?)
-            }
-            Engine::Redb => {
-                let encryption = encryption.ok_or(Error::NoKey)?;
-                let redb = Redb::open(directory, cache_bytes, encryption, "items", free_bytes)?;
-                Box::new(Rounds::new(redb, lock)?)
-            }
-            Engine::Sled => Box::new(Sled::open(directory, cache_bytes, lock)?),
-            Engine::Memory => unreachable!("items in memory have no directory"),
-        };
+        let settings =
+            EngineSettings { engine, cache_bytes, encryption: encryption.cloned(), lock: lock.clone() };
+        let disk = settings.open(directory)?;
         let path = directory.parent().map(Path::to_path_buf).unwrap_or_default();
-        let store = Store::open(disk, Some(Box::new(move || condemn(engine, &path))), damage.clone())?;
+        let has_replaced_files = successors::has_replaced(engine, &path).map_err(io("open"))?;
+        let successors = Directories::new(engine, &path, Box::new(move |directory| settings.open(directory)));
+        let mut store = Store::open(disk, Some(Box::new(move || condemn(engine, &path))), damage.clone())?;
+        // sled cannot read on behind a damaged page.
+        if engine != Engine::Sled {
+            store = store.with_successors(Box::new(successors), has_replaced_files);
+        }
         store.recover(unreadable)?;
         // Check that the states of the groups are readable: without them a store is useless.
         for group in store.groups()? {
@@ -159,7 +192,7 @@ fn open_engine(
         }
         Ok(Arc::new(store) as Arc<dyn Items>)
     };
-    // After a failed read, redb refuses all others. So the engine is opened until its recovery meets no new damage.
+    // A recovery that meets damage may leave the engine unusable. So the engine is opened until its recovery meets no new damage.
     let mut unreadable = BTreeSet::new();
     loop {
         let known = unreadable.len();

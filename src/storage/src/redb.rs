@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use ::redb::{
     CompactionMode, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, StorageError,
     Table, TableDefinition, WriteTransaction, backends::FileBackend,
@@ -88,6 +90,8 @@ struct Settings {
     /// The name from which the keys are derived.
     store: &'static str,
     free_bytes: FreeBytes,
+    /// Whether a read has failed since the file was opened. Shared with the views.
+    has_failed_read: Arc<AtomicBool>,
 }
 
 struct Writer {
@@ -109,6 +113,18 @@ impl Settings {
         let database = Database::builder().set_cache_size(cache_bytes).create_with_backend(sealed)?;
         self.write(&database, &Runs::default())?;
         Ok(database)
+    }
+
+    /// The database in the store's file.
+    fn existing(&self) -> Result<Database, ::redb::Error> {
+        let path = self.directory.join(WHOLE);
+        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let sealed = self.sealed(FileBackend::new(file));
+        if sealed.len().is_ok_and(|length| length == 0) {
+            // redb would take it for a new one.
+            return Err(::redb::Error::Corrupted(format!("{} is cut off", path.display())));
+        }
+        self.database(sealed)
     }
 
     /// An empty database. A file that a crash has left half made would not open, so it gets its name when it is whole.
@@ -176,19 +192,20 @@ impl Redb {
         free_bytes: FreeBytes,
     ) -> Result<Self, Error> {
         let (directory, encryption) = (path.to_owned(), encryption.clone());
-        let settings = Settings { directory, cache_bytes, encryption, store, free_bytes };
+        let settings = Settings {
+            directory,
+            cache_bytes,
+            encryption,
+            store,
+            free_bytes,
+            has_failed_read: Arc::default(),
+        };
         let opened = || -> Result<Self, ::redb::Error> {
             fs::create_dir_all(path)?;
             drop(Temporary(path.join(FRESH)));
             let whole = path.join(WHOLE);
             let database = if whole.try_exists()? {
-                let file = OpenOptions::new().read(true).write(true).open(whole)?;
-                let sealed = settings.sealed(FileBackend::new(file));
-                if sealed.len().is_ok_and(|length| length == 0) {
-                    // redb would take it for a new one.
-                    return Err(::redb::Error::Corrupted("the file is cut off".to_owned()));
-                }
-                settings.database(sealed)?
+                settings.existing()?
             } else {
                 let (database, fresh) = settings.fresh()?;
                 fs::rename(&fresh.0, whole)?;
@@ -202,13 +219,41 @@ impl Redb {
 
     fn over(database: Database, settings: Settings) -> Result<Self, ::redb::Error> {
         let database = Arc::new(database);
-        let current = RwLock::new(RedbView::new(&database, &settings.encryption)?);
+        let current = RwLock::new(RedbView::new(&database, &settings)?);
         let writer = Mutex::new(Writer { database, copy: None, replaced: None, starved: None });
         Ok(Self { current, writer, failure: OnceLock::new(), settings })
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// After a failed read, redb refuses everything. This opens the file again, so that the other pages can be read.
+    fn reopen_after_failed_read(&self) {
+        if !self.settings.has_failed_read.load(Ordering::Acquire) {
+            return;
+        }
+        let mut writer = self.writer();
+        // After a failed write or sync, the system may show data that the disk does not have.
+        let has_failed_write = matches!(self.failure.get(), Some(Trouble::Failed(_)));
+        if !self.settings.has_failed_read.swap(false, Ordering::AcqRel) || has_failed_write {
+            return;
+        }
+        // Only a database that has given up is sure never to touch the file again.
+        let begun = writer.database.begin_write().map(drop).map_err(::redb::Error::from);
+        if !matches!(begun, Err(::redb::Error::PreviousIo)) {
+            return;
+        }
+        writer.copy = None;
+        let reopened = self.settings.existing().and_then(|database| {
+            writer.database = Arc::new(database);
+            self.publish(&writer.database)
+        });
+        if let Err(error) = reopened {
+            tracing::error!(%error, "the item store does not open again after a failed read");
+            self.failure
+                .get_or_init(|| Trouble::Failed(format!("item store: could not open again: {error}")));
+        }
     }
 
     fn insert(&self, round: &Runs) -> Result<(), ::redb::Error> {
@@ -227,8 +272,12 @@ impl Redb {
         Ok(())
     }
 
+    fn current_view(&self) -> RedbView {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn publish(&self, database: &Arc<Database>) -> Result<(), ::redb::Error> {
-        let current = RedbView::new(database, &self.settings.encryption)?;
+        let current = RedbView::new(database, &self.settings)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = current;
         Ok(())
     }
@@ -264,7 +313,7 @@ impl Redb {
         if self.settings.free_bytes.get() < least {
             return Ok(Reclaimed::Later);
         }
-        let is_complete = self.view().table().map_err(Into::into).and_then(|table| copy.step(table));
+        let is_complete = self.current_view().table().map_err(Into::into).and_then(|table| copy.step(table));
         let is_complete = is_complete.map_err(failed("copy items"))?;
         writer.starved = None;
         if !is_complete {
@@ -310,7 +359,7 @@ impl Redb {
             let database = Arc::get_mut(&mut writer.database).expect("all views are closed");
             database.compact(CompactionMode::Balanced)?;
             self.settings.write(database, &Runs::default())?; // so that it opens quickly again
-            RedbView::new(&writer.database, &self.settings.encryption)
+            RedbView::new(&writer.database, &self.settings)
         };
         *current = compact().map_err(|error| self.fatal("compact its file", error))?;
         writer.starved = None;
@@ -333,7 +382,18 @@ impl Tables for Redb {
         if self.settings.free_bytes.get() < round.bytes() as u64 + ROUND_FREE_BYTES_MIN {
             return Err(Error::Io { doing: "write items", source: io::ErrorKind::StorageFull.into() });
         }
-        self.insert(round).map_err(|error| self.fatal("write items", error))
+        self.reopen_after_failed_read();
+        let inserted = self.insert(round);
+        if inserted.is_err() {
+            self.settings.has_failed_read.store(true, Ordering::Release);
+        }
+        inserted.map_err(|error| match error {
+            // No write has failed before, so a read has. The next round finds the file open again.
+            ::redb::Error::PreviousIo if self.failure.get().is_none() => {
+                Error::Corrupt { doing: "write items", source: Damage::Redb(Box::new(error)) }
+            }
+            error => self.fatal("write items", error),
+        })
     }
 
     fn drop_range(&self, _: Bounds) -> Result<bool, Error> {
@@ -367,7 +427,8 @@ impl Tables for Redb {
     }
 
     fn view(&self) -> RedbView {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.reopen_after_failed_read();
+        self.current_view()
     }
 
     fn size_bytes(&self) -> u64 {
@@ -382,6 +443,7 @@ pub(super) struct RedbView {
     /// Absent after a compaction has failed.
     moment: Option<Arc<Moment>>,
     encryption: Encryption,
+    has_failed_read: Arc<AtomicBool>,
 }
 
 struct Moment {
@@ -391,9 +453,18 @@ struct Moment {
 }
 
 impl RedbView {
-    fn new(database: &Arc<Database>, encryption: &Encryption) -> Result<Self, ::redb::Error> {
+    fn new(database: &Arc<Database>, settings: &Settings) -> Result<Self, ::redb::Error> {
         let moment = Moment { table: database.begin_read()?.open_table(TABLE)?, _database: database.clone() };
-        Ok(Self { moment: Some(Arc::new(moment)), encryption: encryption.clone() })
+        Ok(Self {
+            moment: Some(Arc::new(moment)),
+            encryption: settings.encryption.clone(),
+            has_failed_read: settings.has_failed_read.clone(),
+        })
+    }
+
+    fn read_failed(&self, doing: &'static str, error: StorageError) -> Error {
+        self.has_failed_read.store(true, Ordering::Release);
+        failed(doing)(error.into())
     }
 
     fn table(&self) -> Result<&ReadOnlyTable<&'static [u8], &'static [u8]>, StorageError> {
@@ -422,12 +493,12 @@ impl TablesView for RedbView {
                 .map(|value| self.plain(key, value.value()).map(Bytes::from))
                 .transpose()
         };
-        read().map_err(|error| failed("read an item")(error.into()))
+        read().map_err(|error| self.read_failed("read an item", error))
     }
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         let ends = (bounds.0.as_ref().map(|key| &key[..]), bounds.1.as_ref().map(|key| &key[..]));
-        let unread = |error: StorageError| failed("read items")(error.into());
+        let unread = |error: StorageError| self.read_failed("read items", error);
         let range = self.table().and_then(|table| table.range_owned(ends)).map_err(unread)?;
         let below = directed(range, reverse).map(|pair| {
             let (key, value) = pair?;

@@ -68,8 +68,14 @@ impl Disk {
 
     fn open(&self) -> Result<Redb, Error> {
         let (directory, free_bytes) = (PathBuf::new(), FreeBytes(Arc::new(|| 0)));
-        let settings =
-            Settings { directory, cache_bytes: 1 << 20, encryption: encryption(), store: "test", free_bytes };
+        let settings = Settings {
+            directory,
+            cache_bytes: 1 << 20,
+            encryption: encryption(),
+            store: "test",
+            free_bytes,
+            has_failed_read: Arc::default(),
+        };
         let database = settings.database(settings.sealed(self.clone()));
         database.and_then(|database| Redb::over(database, settings)).map_err(failed("open"))
     }

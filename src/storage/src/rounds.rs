@@ -18,7 +18,7 @@ use watertable_core::partition::Visit;
 
 pub(super) use self::driver::Driver;
 use super::{
-    Error, Reclaimed, Trouble,
+    Error, FileId, Reclaimed, Trouble, VerifiedFile,
     aside::{Reads, aside},
     batch::{Bounds, SCALE, Writes},
     directory::DirectoryLock,
@@ -73,6 +73,10 @@ pub(super) trait Tables: Send + Sync + 'static {
     fn reserve_bytes(&self, keys: usize) -> u64;
     /// What is wrong, apart from what `store` has returned. Never waits for the disk.
     fn trouble(&self) -> Option<Trouble>;
+    /// See [`Repair::verify_file`](super::Repair::verify_file).
+    fn verify_file(&self, _after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        Ok(None)
+    }
     /// A view of everything stored so far.
     fn view(&self) -> Self::View;
     /// Bytes on disk.
@@ -235,6 +239,10 @@ impl<T: Tables> Disk for Rounds<T> {
     fn reserve_bytes(&self) -> u64 {
         let keys = self.shared.recent().keys();
         self.shared.tables.reserve_bytes(keys)
+    }
+
+    fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        self.shared.tables.verify_file(after)
     }
 
     /// The worse of the rounds' trouble and the engine's.

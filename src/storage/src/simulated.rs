@@ -1,7 +1,6 @@
-//! The item store of the simulator: the real `store` and `rounds`, above tables in memory that can stall, fill up and fail.
+//! The item store of the simulator: the real `store` and `rounds`, above tables in memory that can stall, fill up, fail and rot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -10,11 +9,15 @@ use bytes::Bytes;
 use watertable_core::partition::Visit;
 
 use super::{
-    Error, Items, Reclaimed, Trouble,
+    Error, FileId, Items, Reclaimed, Trouble, VerifiedFile,
     batch::{Bounds, directed},
+    disk::Disk,
+    error::Damage,
+    keys,
     recent::Runs,
     rounds::{Driver, Rounds, Tables, TablesView, Urgency},
     store::Store,
+    successors::Successors,
     watch::Watch,
 };
 
@@ -31,115 +34,216 @@ pub enum ItemsFault {
 
 /// An item store without threads. The simulator holds this handle, and gives [`items`](Self::items) to the node.
 pub struct SimulatedItems {
-    tables: SimulatedTables,
-    round_bytes: Option<usize>,
-    open: Mutex<OpenStore>,
+    engines: Engines,
+    store: Mutex<Arc<Store>>,
 }
 
-struct OpenStore {
-    store: Arc<Store>,
+/// The engine in use, and its successor during a salvage. Clones share them.
+#[derive(Clone)]
+struct Engines {
+    round_bytes: Option<usize>,
+    current: Arc<Mutex<OpenEngine>>,
+    successor: Arc<Mutex<Option<OpenEngine>>>,
+}
+
+struct OpenEngine {
+    tables: SimulatedTables,
     driver: Driver<SimulatedTables>,
+}
+
+impl OpenEngine {
+    fn on(tables: SimulatedTables, round_bytes: Option<usize>) -> (Self, Box<dyn Disk>) {
+        let (rounds, driver) = Rounds::driven(tables.clone(), round_bytes);
+        (Self { tables, driver }, Box::new(rounds))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("a panic ends a simulation")
 }
 
 impl SimulatedItems {
     /// An empty store. It begins a round by itself once so many bytes have collected; `None`: as many as in a real store.
     pub fn new(round_bytes: Option<usize>) -> Self {
-        let tables = SimulatedTables::default();
-        let open = Mutex::new(OpenStore::on(&tables, round_bytes));
-        Self { tables, round_bytes, open }
+        let (engine, disk) = OpenEngine::on(SimulatedTables::default(), round_bytes);
+        let engines =
+            Engines { round_bytes, current: Arc::new(Mutex::new(engine)), successor: Arc::default() };
+        let store = Mutex::new(engines.open_store(disk));
+        Self { engines, store }
     }
 
-    fn open(&self) -> MutexGuard<'_, OpenStore> {
-        self.open.lock().expect("a panic ends a simulation")
+    fn engine(&self) -> MutexGuard<'_, OpenEngine> {
+        lock(&self.engines.current)
     }
 
     /// The store as it was last opened.
     pub fn items(&self) -> Arc<dyn Items> {
-        self.open().store.clone()
+        lock(&self.store).clone()
     }
 
     /// Does the next step of the store's thread. Returns the pause that the thread makes after it.
     pub fn advance(&self) -> Duration {
-        let open = self.open();
-        if self.is_stalled() && open.driver.is_in_round() {
+        let is_stalled = self.is_stalled();
+        let engine = self.engine();
+        if is_stalled && engine.driver.is_in_round() {
             return Duration::ZERO;
         }
-        open.driver.advance()
+        engine.driver.advance()
     }
 
     /// Begins a round after this many more writes (0: now). A real store may begin one at any moment, also between two
     /// writes of one operation.
     pub fn flush_after(&self, writes: u64) {
-        self.open().driver.begin_after(writes);
+        self.engine().driver.begin_after(writes);
     }
 
     /// Begins a fault, or ends it with `None`.
     pub fn set_fault(&self, fault: Option<ItemsFault>) {
-        self.tables.disk().fault = fault;
+        *lock(&self.engine().tables.fault) = fault;
     }
 
     /// Whether a flush would hang now. The store cannot wait, so the simulator must put such a flush off.
     pub fn is_stalled(&self) -> bool {
-        self.tables.disk().fault == Some(ItemsFault::Stalled)
+        *lock(&self.engine().tables.fault) == Some(ItemsFault::Stalled)
+    }
+
+    /// The keys of the items that have reached the disk, in order.
+    pub fn stored_keys(&self) -> Vec<Bytes> {
+        let contents = self.engine().tables.view().contents;
+        contents.keys().filter_map(|key| keys::parse_item(key)).map(Bytes::copy_from_slice).collect()
+    }
+
+    /// Makes the items at these keys unreadable, as a bad sector does. That lasts until the store's files are replaced.
+    pub fn break_items(&self, item_keys: &[Bytes]) {
+        let engine = self.engine();
+        Arc::make_mut(&mut engine.tables.disk().broken).extend(item_keys.iter().map(|key| keys::item(key)));
+    }
+
+    /// Whether the files in use have unreadable items.
+    pub fn has_broken_items(&self) -> bool {
+        !self.engine().tables.disk().broken.is_empty()
+    }
+
+    /// Changes or deletes an item on the disk, and leaves no trace that a read could notice.
+    pub fn falsify_item(&self, key: &[u8], value: Option<Bytes>) {
+        self.engine().tables.disk().write(&keys::item(key), value.as_ref());
     }
 
     /// Forgets all commits that no round has stored, and opens the store again.
     pub fn crash(&self) {
-        self.tables.disk().fault.take_if(|fault| *fault == ItemsFault::Failing);
-        let reopened = OpenStore::on(&self.tables, self.round_bytes);
-        *self.open() = reopened;
+        let tables = self.engine().tables.clone();
+        lock(&tables.fault).take_if(|fault| *fault == ItemsFault::Failing);
+        let (engine, disk) = OpenEngine::on(tables, self.engines.round_bytes);
+        *self.engine() = engine;
+        *lock(&self.engines.successor) = None;
+        *lock(&self.store) = self.engines.open_store(disk);
     }
 }
 
-impl OpenStore {
-    fn on(tables: &SimulatedTables, round_bytes: Option<usize>) -> Self {
-        let (rounds, driver) = Rounds::driven(tables.clone(), round_bytes);
-        let store = Store::open(Box::new(rounds), None, Watch::default()).expect("memory can be read");
+impl Engines {
+    fn open_store(&self, disk: Box<dyn Disk>) -> Arc<Store> {
+        let store = Store::open(disk, None, Watch::default()).expect("only items are ever broken");
+        let store = store.with_successors(Box::new(self.clone()), false);
         store.recover(&mut BTreeSet::new()).expect("memory holds only what a store has written");
-        Self { store: Arc::new(store), driver }
+        Arc::new(store)
+    }
+}
+
+impl Successors for Engines {
+    fn create(&self) -> Result<Box<dyn Disk>, Error> {
+        let fault = lock(&self.current).tables.fault.clone();
+        let (engine, disk) =
+            OpenEngine::on(SimulatedTables { disk: Arc::default(), fault }, self.round_bytes);
+        *lock(&self.successor) = Some(engine);
+        Ok(disk)
+    }
+
+    fn discard(&self) -> Result<(), Error> {
+        *lock(&self.successor) = None;
+        Ok(())
+    }
+
+    fn adopt(&self) -> Result<(), Error> {
+        *lock(&self.current) = lock(&self.successor).take().expect("a successor was created");
+        Ok(())
+    }
+
+    fn delete_replaced(&self) -> Result<(), Error> {
+        Ok(())
     }
 }
 
 /// What has reached the disk. Clones are the same tables.
 #[derive(Clone, Default)]
-struct SimulatedTables(Arc<Mutex<SimulatedDisk>>);
+struct SimulatedTables {
+    disk: Arc<Mutex<SimulatedDisk>>,
+    /// Shared with the tables of a successor.
+    fault: Arc<Mutex<Option<ItemsFault>>>,
+}
 
 #[derive(Default)]
 struct SimulatedDisk {
     /// Shared with the open views: a round copies it if there are any.
     contents: Arc<BTreeMap<Bytes, Bytes>>,
+    /// The keys at which reads fail.
+    broken: Arc<BTreeSet<Bytes>>,
     size_bytes: u64,
-    fault: Option<ItemsFault>,
+}
+
+impl SimulatedDisk {
+    fn write(&mut self, key: &Bytes, value: Option<&Bytes>) {
+        let contents = Arc::make_mut(&mut self.contents);
+        let size = |value: &Bytes| (key.len() + value.len()) as u64;
+        let before = match value {
+            Some(value) => contents.insert(key.clone(), value.clone()),
+            None => contents.remove(key),
+        };
+        self.size_bytes = self.size_bytes + value.map_or(0, size) - before.as_ref().map_or(0, size);
+    }
+}
+
+/// The tables as of one moment.
+struct SimulatedView {
+    contents: Arc<BTreeMap<Bytes, Bytes>>,
+    broken: Arc<BTreeSet<Bytes>>,
+}
+
+impl SimulatedView {
+    fn check(&self, key: &[u8]) -> Result<(), Error> {
+        if !self.broken.contains(key) {
+            return Ok(());
+        }
+        let source = Damage::File { path: "the simulated table".into(), what: "has a bad sector".to_owned() };
+        Err(Error::Corrupt { doing: "read items", source })
+    }
 }
 
 impl SimulatedTables {
     fn disk(&self) -> MutexGuard<'_, SimulatedDisk> {
-        self.0.lock().expect("a panic ends a simulation")
+        lock(&self.disk)
     }
 }
 
 impl Tables for SimulatedTables {
-    type View = Arc<BTreeMap<Bytes, Bytes>>;
+    type View = SimulatedView;
 
     fn store(&self, round: &Runs, _urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
-        let mut disk = self.disk();
         let failed = |source: io::Error| Err(Error::Io { doing: "write a table", source });
-        match disk.fault {
+        match *lock(&self.fault) {
             Some(ItemsFault::Full) => return failed(io::ErrorKind::StorageFull.into()),
             Some(ItemsFault::Failing) => return failed(io::Error::other("the simulated disk fails")),
             Some(ItemsFault::Stalled) | None => {}
         }
-        let SimulatedDisk { contents, size_bytes, .. } = &mut *disk;
-        let contents = Arc::make_mut(contents);
+        let mut disk = self.disk();
         round.for_each(|key, value| {
-            let size = |value: &Bytes| (key.len() + value.len()) as u64;
-            let before = match value {
-                Some(value) => contents.insert(key.clone(), value.clone()),
-                None => contents.remove(key),
-            };
-            *size_bytes = *size_bytes + value.map_or(0, size) - before.as_ref().map_or(0, size);
+            disk.write(key, value);
             Ok(())
         })
+    }
+
+    fn verify_file(&self, _after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        let view = self.view();
+        view.broken.iter().try_for_each(|key| view.check(key)).map(|()| None)
     }
 
     fn drop_range(&self, _bounds: Bounds) -> Result<bool, Error> {
@@ -159,7 +263,8 @@ impl Tables for SimulatedTables {
     }
 
     fn view(&self) -> Self::View {
-        self.disk().contents.clone()
+        let disk = self.disk();
+        SimulatedView { contents: disk.contents.clone(), broken: disk.broken.clone() }
     }
 
     fn size_bytes(&self) -> u64 {
@@ -167,15 +272,16 @@ impl Tables for SimulatedTables {
     }
 }
 
-impl TablesView for Arc<BTreeMap<Bytes, Bytes>> {
+impl TablesView for SimulatedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(BTreeMap::get(self, key).cloned())
+        self.check(key)?;
+        Ok(self.contents.get(key).cloned())
     }
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
-        let below = directed(BTreeMap::range(self, bounds.clone()), reverse).map(Ok::<_, Infallible>);
-        let Ok(()) = above.merge(&bounds, reverse, below, visit);
-        Ok(())
+        let pairs = directed(self.contents.range(bounds.clone()), reverse);
+        let below = pairs.map(|(key, value)| self.check(key).map(|()| (key, value)));
+        above.merge(&bounds, reverse, below, visit)
     }
 }
 

@@ -55,6 +55,7 @@ impl Sled {
     /// Opens or creates the store in `path`.
     pub(crate) fn open(path: &Path, cache_bytes: u64, lock: Arc<DirectoryLock>) -> Result<Self, Error> {
         wait_for_predecessor(&path.join("db"))?;
+        remove_unfinished_snapshots(path).map_err(|source| Error::Io { doing: "open", source })?;
         let config = ::sled::Config::new().path(path).cache_capacity(cache_bytes).flush_every_ms(None);
         let database = config.open().map_err(failed("open"))?;
         let synced = || {
@@ -160,6 +161,21 @@ impl Open {
     fn writing(&self) -> RwLockWriteGuard<'_, Undos> {
         self.undos.write().expect("nothing panics while the undo notes are locked")
     }
+}
+
+/// sled writes a snapshot of its page table whenever it opens. If that is cut off, it takes the unfinished file for the newest
+/// snapshot, and never opens again.
+fn remove_unfinished_snapshots(path: &Path) -> std::io::Result<()> {
+    if !path.try_exists()? {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(path)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|extension| extension == "generating") {
+            std::fs::remove_file(file)?;
+        }
+    }
+    Ok(())
 }
 
 /// Waits for a sled that this process has just dropped: it releases its file a moment later, when its threads notice.

@@ -5,10 +5,14 @@
 //! readers as long as the mark exists. After a crash the mark is still there, and opening the store empties the range
 //! before anything reads it.
 
+mod probe;
+mod repair;
+mod salvage;
+
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,13 +21,17 @@ use watertable_core::{
     partition::{Batch, Span, View, Visit},
 };
 
+use self::salvage::Salvage;
 use super::{
-    Error, Items, ItemsView, Reclaimed, Trouble,
+    Error, Items, ItemsView, Reclaimed, Repair, Trouble,
     batch::Writes,
     disk::{Disk, DiskView},
     error::Damage,
     hidden::{Hidden, KeyRange},
+    holes::Holes,
     keys,
+    replaceable::Replaceable,
+    successors::Successors,
     watch::Watch,
 };
 
@@ -47,12 +55,24 @@ pub(super) type Condemn = Box<dyn Fn() -> Result<(), Error> + Send + Sync>;
 
 /// The item store on one engine.
 pub(super) struct Store {
-    disk: Box<dyn Disk>,
+    disk: Replaceable,
+    /// Absent if the engine cannot be salvaged.
+    successors: Option<Box<dyn Successors>>,
+    salvage: Mutex<Option<Salvage>>,
+    /// The engines that salvages have replaced, while views still read them.
+    replaced: Mutex<Vec<Arc<dyn Disk>>>,
+    has_replaced_files: AtomicBool,
+    /// The version of the holes when the last refill began.
+    refilled_version: AtomicU64,
+    /// The groups whose import or removal could not be completed at the open, because of damage.
+    stuck: Mutex<BTreeSet<GroupId>>,
+    /// Why no flush can be trusted any more.
+    failure: OnceLock<String>,
     /// Marks the store as damaged for the next open; absent if it is not on disk.
     condemn: Option<Condemn>,
     damage: Watch,
     /// Held shared while reading live items, and exclusively while a range becomes hidden or visible. That must not
-    /// wait for the engine.
+    /// wait for the engine, except when the engine is replaced. Locked before writes are paused.
     hidden: RwLock<Hidden>,
     /// How many marks were written since the store was opened, and how many of them are durable.
     marks: AtomicU64,
@@ -66,16 +86,41 @@ pub(super) struct Store {
 impl Store {
     /// Opens the store on an engine. Unless that is empty, [`Self::recover`] must come next.
     pub(crate) fn open(disk: Box<dyn Disk>, condemn: Option<Condemn>, damage: Watch) -> Result<Self, Error> {
-        let (hidden, marks, marks_flushed, removals) = Default::default();
         let stored = disk.get(keys::GARBAGE)?.and_then(|value| value.first_chunk().copied());
         let garbage = AtomicU64::new(stored.map_or(0, u64::from_be_bytes));
-        Ok(Self { disk, condemn, damage, hidden, marks, marks_flushed, garbage, removals })
+        Ok(Self {
+            disk: Replaceable::new(disk),
+            successors: None,
+            salvage: Mutex::default(),
+            replaced: Mutex::default(),
+            has_replaced_files: AtomicBool::new(false),
+            refilled_version: AtomicU64::default(),
+            stuck: Mutex::default(),
+            failure: OnceLock::new(),
+            condemn,
+            damage,
+            hidden: RwLock::default(),
+            marks: AtomicU64::default(),
+            marks_flushed: AtomicU64::default(),
+            garbage,
+            removals: AtomicUsize::default(),
+        })
+    }
+
+    /// Lets the store be salvaged. `has_replaced_files`: whether an earlier process has left such files.
+    pub(crate) fn with_successors(self, successors: Box<dyn Successors>, has_replaced_files: bool) -> Self {
+        Self { successors: Some(successors), has_replaced_files: has_replaced_files.into(), ..self }
     }
 
     /// Empties the ranges of all imports and removals that were not finished. One with damaged files stays hidden: the other
     /// items may have no copy elsewhere. Its group is added to `unreadable`, and the ranges of those are not read again.
     pub(crate) fn recover(&self, unreadable: &mut BTreeSet<GroupId>) -> Result<(), Error> {
         self.hide().clear();
+        if let Some(stored) = self.disk.current().get(keys::HOLES)? {
+            let ranges = keys::decode_ranges(&stored)
+                .ok_or(Error::Corrupt { doing: "open", source: Damage::Alien })?;
+            self.hide().set_holes(Holes::default().with(&ranges));
+        }
         let mut marks = Vec::new();
         self.disk.view().range(keys::all_emptying(), false, &mut |key, value| {
             marks.push(keys::parse_group(key).zip(keys::decode_ranges(value)));
@@ -100,7 +145,18 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
+        self.stuck.lock().unwrap_or_else(PoisonError::into_inner).clone_from(unreadable);
         Ok(())
+    }
+
+    fn replaced(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
+        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes all later flushes fail, and asks the node to stop.
+    fn fail_for_good(&self, error: &Error) {
+        let cause = std::error::Error::source(error).map_or_else(String::new, |source| format!(": {source}"));
+        self.failure.get_or_init(|| format!("{error}{cause}"));
     }
 
     fn shown(&self) -> RwLockReadGuard<'_, Hidden> {
@@ -114,15 +170,21 @@ impl Store {
     /// The engine and the hidden ranges as of one moment.
     fn as_of_now(&self) -> StoreView {
         let hidden = self.shown();
-        StoreView { disk: self.disk.view(), damage: self.damage.clone(), hidden: hidden.clone() }
+        StoreView { disk: self.disk.view(), damage: self.damage.of_present_files(), hidden: hidden.clone() }
     }
 
     /// Hides the ranges of a group, and deletes the group's state at the same moment.
     fn begin(&self, group: GroupId, ranges: Vec<KeyRange>) -> Result<(), Error> {
         let mark = keys::encode_ranges(&ranges);
         let mut hidden = self.hide();
+        let mut writes = Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]);
+        // The ranges are emptied, so nothing is missing from them any more.
+        let holes = hidden.holes().without(&ranges);
+        if holes != *hidden.holes() {
+            writes.extend([holes_write(&holes)]);
+            hidden.set_holes(holes);
+        }
         hidden.insert(group, ranges);
-        let writes = Writes::from([(keys::state(group), None), (keys::emptying(group), Some(mark))]);
         let written = self.disk.write_at_once(writes);
         self.marks.fetch_add(1, Ordering::AcqRel); // also after an error: the mark may be in memory
         written
@@ -145,7 +207,7 @@ impl Store {
     /// Deletes the items of hidden ranges that will stay empty.
     fn empty_removed(&self, ranges: &[KeyRange], is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
         self.removals.fetch_add(1, Ordering::AcqRel);
-        let is_garbage = self.disk.keeps_garbage();
+        let is_garbage = self.disk.current().keeps_garbage();
         let emptied = ranges.iter().try_for_each(|range| self.empty(range, is_garbage, is_urgent));
         // The engine can only reclaim what it knows to be deleted. After a failure the round is tried again.
         if self.garbage.load(Ordering::Acquire) >= GARBAGE_BYTES_MIN
@@ -185,7 +247,7 @@ impl Store {
                 writes.extend([self.add_garbage(removed_bytes - removed_before)]);
             }
             self.disk.write(writes)?;
-            if !self.disk.is_in_memory() && !is_urgent() {
+            if !self.disk.current().is_in_memory() && !is_urgent() {
                 std::thread::sleep(pause);
             }
             if read_bytes > DROPPED_BYTES_MIN && !is_dropped {
@@ -200,8 +262,11 @@ impl Store {
             }
         }
         // Items that were deleted or replaced earlier may still take space.
-        let unseen =
-            if is_garbage { self.disk.stored_bytes(&whole)?.saturating_sub(removed_bytes) } else { 0 };
+        let unseen = if is_garbage {
+            self.disk.current().stored_bytes(&whole)?.saturating_sub(removed_bytes)
+        } else {
+            0
+        };
         if unseen == 0 { Ok(()) } else { self.disk.write(Writes::from([self.add_garbage(unseen)])) }
     }
 
@@ -209,6 +274,15 @@ impl Store {
     fn add_garbage(&self, bytes: u64) -> (Bytes, Option<Bytes>) {
         garbage_write(self.garbage.fetch_add(bytes, Ordering::AcqRel) + bytes)
     }
+}
+
+fn holes_write(holes: &Holes) -> (Bytes, Option<Bytes>) {
+    let ranges = holes.ranges();
+    (Bytes::from_static(keys::HOLES), (!ranges.is_empty()).then(|| keys::encode_ranges(ranges)))
+}
+
+fn in_hole() -> Error {
+    Error::Corrupt { doing: "read items", source: Damage::Hole }
 }
 
 fn garbage_write(bytes: u64) -> (Bytes, Option<Bytes>) {
@@ -223,7 +297,10 @@ impl View for Store {
         if hidden.hides(key) {
             return Ok(None);
         }
-        self.damage.over(self.disk.get(&keys::item(key)))
+        if hidden.holes().contains(key) {
+            return Err(in_hole());
+        }
+        self.damage.over_read(Some(key), self.disk.current().get(&keys::item(key)))
     }
 
     fn range(
@@ -251,14 +328,17 @@ impl Items for Store {
     }
 
     fn state(&self, group: GroupId) -> Result<Option<Bytes>, Error> {
-        self.damage.over(self.disk.get(&keys::state(group)))
+        self.damage.over(self.disk.current().get(&keys::state(group)))
     }
 
     fn flush_delay(&self) -> Duration {
-        self.disk.flush_delay()
+        self.disk.current().flush_delay()
     }
 
     fn flushed_state(&self, group: GroupId) -> Result<Option<Bytes>, Error> {
+        if self.failure.get().is_some() {
+            return Ok(None);
+        }
         self.damage.over(self.disk.flushed(&keys::state(group)))
     }
 
@@ -269,6 +349,9 @@ impl Items for Store {
     fn flush(&self) -> Result<(), Error> {
         let marks = self.marks.load(Ordering::Acquire);
         self.damage.over(self.disk.flush())?;
+        if let Some(reason) = self.failure.get() {
+            return Err(Error::Io { doing: "flush", source: std::io::Error::other(reason.clone()) });
+        }
         self.marks_flushed.fetch_max(marks, Ordering::AcqRel);
         Ok(())
     }
@@ -281,7 +364,7 @@ impl Items for Store {
         let ranges = KeyRange::all(ranges);
         let emptied = self.give_up(group).and_then(|()| {
             // The mark of a removal that damage has kept from ending would later delete the new items.
-            if self.is_damaged() {
+            if self.has_damaged_files() {
                 let unfinished = self.shown().overlapping(&ranges);
                 self.remove_finish(&unfinished, &|| true)?;
             }
@@ -310,7 +393,7 @@ impl Items for Store {
             return Err(Error::NoImport { group });
         }
         self.finish(group, Some(state))?;
-        self.disk.flush()
+        self.flush()
     }
 
     fn remove_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {
@@ -342,7 +425,8 @@ impl Items for Store {
         if !self.has_garbage() || self.damage.is_damaged() || self.removals.load(Ordering::Acquire) > 0 {
             return Ok(Reclaimed::Later);
         }
-        let reclaimed = self.damage.over(self.disk.reclaim(self.garbage.load(Ordering::Acquire)))?;
+        let reclaimed =
+            self.damage.over(self.disk.current().reclaim(self.garbage.load(Ordering::Acquire)))?;
         if let Reclaimed::Done(bytes) = reclaimed {
             let left = self.garbage.fetch_sub(bytes, Ordering::AcqRel) - bytes;
             self.disk.write(Writes::from([garbage_write(left)]))?;
@@ -351,30 +435,31 @@ impl Items for Store {
     }
 
     fn reserve_bytes(&self) -> u64 {
-        self.disk.reserve_bytes()
+        self.disk.current().reserve_bytes()
     }
 
     fn trouble(&self) -> Option<Trouble> {
-        self.disk.trouble()
+        self.failure.get().cloned().map(Trouble::Failed).or_else(|| self.disk.current().trouble())
     }
 
     fn is_behind(&self) -> bool {
-        self.disk.is_behind()
+        self.disk.current().is_behind()
     }
 
     fn flush_step(&self) -> Option<u64> {
-        self.disk.flush_step()
+        self.disk.current().flush_step()
     }
 
     fn is_cold(&self) -> bool {
-        self.disk.is_cold()
+        self.disk.current().is_cold()
     }
 
     fn is_damaged(&self) -> bool {
-        if self.disk.trouble() == Some(Trouble::Damaged) {
-            self.damage.record();
-        }
-        self.damage.is_damaged()
+        self.has_damaged_files() || !self.shown().holes().ranges().is_empty()
+    }
+
+    fn repair(&self) -> &dyn Repair {
+        self
     }
 
     fn condemn(&self) -> Result<(), Error> {
@@ -382,7 +467,7 @@ impl Items for Store {
     }
 
     fn size_bytes(&self) -> u64 {
-        self.disk.size_bytes()
+        self.disk.current().size_bytes()
     }
 }
 
@@ -400,7 +485,10 @@ impl View for StoreView {
         if self.hidden.hides(key) {
             return Ok(None);
         }
-        self.damage.over(self.disk.get(&keys::item(key)))
+        if self.hidden.holes().contains(key) {
+            return Err(in_hole());
+        }
+        self.damage.over_read(Some(key), self.disk.get(&keys::item(key)))
     }
 
     fn range(
@@ -410,11 +498,24 @@ impl View for StoreView {
         reverse: bool,
         visit: &mut Visit<'_>,
     ) -> Result<(), Error> {
-        let read = self.disk.range(keys::item_bounds(from, to), reverse, &mut |key, value| {
+        // The items before a hole are visited, because they may be all that the caller wants.
+        let hole = self.hidden.holes().first_between(from, to, reverse);
+        let bounds = match hole {
+            None => keys::item_bounds(from, to),
+            Some(hole) if !reverse => keys::item_bounds(from, Bound::Excluded(&hole.from)),
+            Some(hole) => keys::item_bounds(Bound::Included(hole.to.as_deref().ok_or_else(in_hole)?), to),
+        };
+        let mut flow = ControlFlow::Continue(());
+        let read = self.disk.range(bounds, reverse, &mut |key, value| {
             let key = keys::parse_item(key).expect("the bounds admit only items");
-            if self.hidden.hides(key) { ControlFlow::Continue(()) } else { visit(key, value) }
+            if !self.hidden.hides(key) {
+                flow = visit(key, value);
+            }
+            flow
         });
-        self.damage.over(read)
+        let first = if let Bound::Included(key) | Bound::Excluded(key) = from { Some(key) } else { None };
+        self.damage.over_read(first, read)?;
+        if hole.is_some() && flow.is_continue() { Err(in_hole()) } else { Ok(()) }
     }
 }
 

@@ -17,6 +17,7 @@ use bytes::Buf;
 use lsm_tree::{BlobFile, Error, Result, Slice, coding::Decode};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::levels::in_file;
 use crate::batch::SCALE;
 
 /// A value of this size fills a block by itself, so a query needs a read for it wherever it is.
@@ -73,8 +74,12 @@ impl Blobs {
             return Ok(value);
         }
         let mut blob = vec![0; HEADER_BYTES + key.len() + handle.on_disk_size as usize];
-        self.open(handle.blob_file_id)?.read_exact_at(&mut blob, handle.offset)?;
-        let value = Slice::from(decode(key, &blob).ok_or(Error::InvalidHeader("a damaged blob"))?);
+        let path = self.files.get(&handle.blob_file_id).ok_or(Error::Unrecoverable)?.path();
+        let mut read = || {
+            self.open(handle.blob_file_id)?.read_exact_at(&mut blob, handle.offset)?;
+            decode(key, &blob).ok_or(Error::InvalidHeader("a damaged blob"))
+        };
+        let value = Slice::from(read().map_err(|error| in_file(path, error))?);
         self.cache.insert_blob(self.tree, &handle, value.clone());
         Ok(value)
     }

@@ -9,6 +9,7 @@ use std::{
     collections::BTreeSet,
     io,
     ops::Bound,
+    path::Path,
     sync::{Arc, Mutex, PoisonError, RwLock, Weak},
 };
 
@@ -25,6 +26,7 @@ use super::{blobs::Blobs, merger::REWRITTEN_MAX};
 use crate::{
     batch::{Bounds, SCALE},
     disk::Size,
+    error::Damage,
 };
 
 /// Merging tables of this size costs no more than a round.
@@ -235,7 +237,9 @@ impl Levels {
         let hash = standard_bloom::Builder::get_hash(key);
         for run in &self.runs {
             let [table] = within(run, Bound::Included(key), Bound::Included(key)) else { continue };
-            if let Some(found) = table.get(key, SeqNo::MAX, hash)? {
+            if let Some(found) =
+                table.get(key, SeqNo::MAX, hash).map_err(|error| in_file(&table.path, error))?
+            {
                 return Ok((!found.is_tombstone()).then_some(found));
             }
         }
@@ -267,9 +271,20 @@ impl Levels {
         let runs = self.runs.iter().map(|run| within(run, from, to)).filter(|tables| !tables.is_empty());
         let runs = runs.map(|tables| {
             let bounds = bounds.clone();
-            Box::new(tables.iter().flat_map(move |table| table.range(bounds.clone()))) as BoxedIterator<'_>
+            let entries = tables.iter().flat_map(move |table| {
+                table.range(bounds.clone()).map(|entry| entry.map_err(|error| in_file(&table.path, error)))
+            });
+            Box::new(entries) as BoxedIterator<'_>
         });
         runs.collect()
+    }
+}
+
+/// The error of a read of a file. If it shows damage, it names the file.
+pub(super) fn in_file(path: &Path, error: lsm_tree::Error) -> lsm_tree::Error {
+    match error {
+        lsm_tree::Error::Io(source) if !Damage::explains_read(&source) => source.into(),
+        error => io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display())).into(),
     }
 }
 

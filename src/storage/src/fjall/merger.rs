@@ -21,7 +21,7 @@ use lsm_tree::{
 };
 
 use super::{
-    blobs, failed,
+    blobs, failed, files,
     levels::Published,
     relocation::{ROOM_FACTOR, Relocation, Threshold},
     writeback::{FREE_BYTES_MIN, Writeback},
@@ -395,7 +395,9 @@ impl Shared {
         if let Err(error) = done {
             let swept =
                 self.sweep().inspect_err(|error| tracing::warn!(%error, "unused tables stay for now"));
-            return Err((failed(doing)(error), swept.unwrap_or(0)));
+            let store =
+                self.keyspace.path().ancestors().nth(2).expect("a keyspace is two levels below its store");
+            return Err((files::explain(store, failed(doing)(error)), swept.unwrap_or(0)));
         }
         // fjall's older lists of tables keep the files of obsolete ones.
         let forgotten =

@@ -13,7 +13,10 @@
 
 use std::{
     fmt, io,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use ::redb::{BackendError, StorageBackend};
@@ -42,6 +45,9 @@ pub(crate) struct Sealed<B> {
     /// Each extent has one place here, which it shares with others. Locked alone or after `unsynced`.
     extents: Vec<Mutex<Option<Box<Extent>>>>,
     unsynced: Mutex<Unsynced>,
+    /// Whether a read has failed. redb then gives up, and the file is opened again. From then on, a write from here could undo
+    /// a newer one.
+    has_failed: AtomicBool,
 }
 
 /// An extent in memory.
@@ -86,7 +92,14 @@ struct Unsynced {
 impl<B> Sealed<B> {
     pub(crate) fn new(below: B, encryption: Encryption, store: &'static str) -> Self {
         let extents = (0..EXTENTS_MAX).map(|_| Mutex::default()).collect();
-        Self { below, encryption, store, extents, unsynced: Mutex::default() }
+        Self {
+            below,
+            encryption,
+            store,
+            extents,
+            unsynced: Mutex::default(),
+            has_failed: AtomicBool::new(false),
+        }
     }
 }
 
@@ -105,13 +118,34 @@ impl<B: StorageBackend> Sealed<B> {
         let mut place = lock(&self.extents[number as usize % EXTENTS_MAX]);
         match &mut *place {
             Some(extent) if extent.number == number => return work(extent),
-            Some(other) => other.write_seals(&self.below)?,
-            None => {}
+            Some(other) if !self.has_failed.load(Ordering::Acquire) => other.write_seals(&self.below)?,
+            Some(_) | None => {}
         }
         let (sealer, seals) = (self.encryption.of_pages(self.store, number), [[0; _]; _]);
         let mut extent = Box::new(Extent { number, sealer, seals, is_dirty: false });
         self.below.read(extent_offset(number), extent.seals.as_flattened_mut())?;
         work(place.insert(extent))
+    }
+
+    fn read_pages(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        if offset + out.len() as u64 <= PAGE {
+            self.flush()?;
+            return self.below.read(page_offset(0) + offset, out);
+        }
+        let mut sealed = [0; PAGE as usize + Sealer::OVERHEAD_BYTES];
+        for (page, out) in (first_page(offset, out.len())?..).zip(out.chunks_mut(PAGE as usize)) {
+            self.with_extent(page, |extent| {
+                let (body, seal) = sealed.split_at_mut(out.len());
+                self.below.read(page_offset(page), body)?;
+                seal.copy_from_slice(extent.seal_of(page));
+                extent.sealer.open(&page.to_le_bytes(), &mut sealed).map(drop).ok_or_else(|| {
+                    let what = format!("page {page} does not decrypt");
+                    BackendError::Io(io::Error::new(io::ErrorKind::InvalidData, what))
+                })
+            })?;
+            out.copy_from_slice(&sealed[..out.len()]);
+        }
+        Ok(())
     }
 
     fn write_seals(&self) -> Result<(), BackendError> {
@@ -177,28 +211,19 @@ impl<B: StorageBackend> StorageBackend for Sealed<B> {
     }
 
     fn close(&self) -> Result<(), BackendError> {
-        self.flush()
+        if self.has_failed.load(Ordering::Acquire) { Ok(()) } else { self.flush() }
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        if offset + out.len() as u64 <= PAGE {
-            self.flush()?;
-            return self.below.read(page_offset(0) + offset, out);
-        }
-        let mut sealed = [0; PAGE as usize + Sealer::OVERHEAD_BYTES];
-        for (page, out) in (first_page(offset, out.len())?..).zip(out.chunks_mut(PAGE as usize)) {
-            self.with_extent(page, |extent| {
-                let (body, seal) = sealed.split_at_mut(out.len());
-                self.below.read(page_offset(page), body)?;
-                seal.copy_from_slice(extent.seal_of(page));
-                extent.sealer.open(&page.to_le_bytes(), &mut sealed).map(drop).ok_or_else(|| {
-                    let what = format!("page {page} does not decrypt");
-                    BackendError::Io(io::Error::new(io::ErrorKind::InvalidData, what))
-                })
-            })?;
-            out.copy_from_slice(&sealed[..out.len()]);
-        }
-        Ok(())
+        self.read_pages(offset, out).map_err(|error| {
+            self.has_failed.store(true, Ordering::Release);
+            match error {
+                BackendError::Io(source) if watertable_platform::is_bad_sector(&source) => {
+                    BackendError::Io(io::Error::new(io::ErrorKind::InvalidData, source))
+                }
+                other => other,
+            }
+        })
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {

@@ -1,0 +1,172 @@
+//! Checks and prepares fjall's files where fjall does not.
+//!
+//! - fjall cannot continue a creation that was cut off. So a new store gets its name only when it is complete.
+//! - fjall needs some empty files, which a copy of the directory may lack. They are made again.
+//! - fjall stores checksums of its lists of tables and of whole files, but never compares them. A wrong list gives wrong items.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+};
+
+use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
+use xxhash_rust::xxh3::Xxh3Default;
+
+use crate::{
+    Error,
+    directory::sync_names,
+    error::{Damage, io},
+};
+
+const KEYSPACES: &str = "keyspaces";
+/// fjall creates this file last, and takes a directory without it for a new store.
+const VERSION: &str = "version";
+const READ_BYTES: usize = 256 * 1024;
+
+/// Makes sure that `path` holds a store that fjall can open, or fails. `create` makes an empty store in a directory, and closes it.
+pub(super) fn prepare(path: &Path, create: impl FnOnce(&Path) -> Result<(), Error>) -> Result<(), Error> {
+    let keyspaces = children(&path.join(KEYSPACES)).map_err(io("open"))?;
+    let mut filled = Vec::new();
+    for keyspace in &keyspaces {
+        if !children(&keyspace.join(TABLES_FOLDER)).map_err(io("open"))?.is_empty() {
+            filled.push(keyspace);
+        }
+    }
+    if filled.is_empty() && !path.join(VERSION).try_exists().map_err(io("open"))? {
+        return create_whole(path, create);
+    }
+    // fjall takes a keyspace without these files for one that was never finished, and deletes it.
+    for keyspace in filled {
+        require(&path.join(VERSION))?;
+        // Keyspace 0 has the names of the others.
+        require(&path.join(KEYSPACES).join("0").join(CURRENT_VERSION_FILE))?;
+        require(&keyspace.join(CURRENT_VERSION_FILE))?;
+    }
+    check_lists(path)?;
+    restore_empty_files(path).map_err(io("open"))
+}
+
+fn create_whole(path: &Path, create: impl FnOnce(&Path) -> Result<(), Error>) -> Result<(), Error> {
+    let fresh = path.with_added_extension("new");
+    for unfinished in [path, &fresh] {
+        if unfinished.exists() {
+            fs::remove_dir_all(unfinished).map_err(io("create its files"))?;
+        }
+    }
+    create(&fresh)?;
+    let renamed = sync_tree(&fresh).and_then(|()| fs::rename(&fresh, path));
+    renamed.and_then(|()| sync_names(path)).map_err(io("create its files"))
+}
+
+fn sync_tree(path: &Path) -> io::Result<()> {
+    for child in children(path)? {
+        sync_tree(&child)?;
+    }
+    File::open(path)?.sync_all()
+}
+
+/// Without a journal, fjall numbers new writes from 0 again, and they lose against older ones.
+fn restore_empty_files(path: &Path) -> io::Result<()> {
+    let is_journal = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "jnl");
+    if !children(path)?.iter().any(is_journal) {
+        File::create(path.join("0.jnl"))?;
+    }
+    if !path.join("lock").try_exists()? {
+        File::create(path.join("lock"))?;
+    }
+    Ok(())
+}
+
+/// Compares the list of tables of each keyspace with its checksum. fjall must not change its tables meanwhile.
+pub(super) fn check_lists(path: &Path) -> Result<(), Error> {
+    for keyspace in children(&path.join(KEYSPACES)).map_err(io("check its files"))? {
+        let pointer = keyspace.join(CURRENT_VERSION_FILE);
+        if !pointer.exists() {
+            continue;
+        }
+        // The number of the list (8 bytes), and its XXH3 (16 bytes), both little-endian.
+        let bytes = fs::read(&pointer).map_err(|error| unreadable(&pointer, error))?;
+        let fields = bytes.split_first_chunk().and_then(|(number, rest)| Some((number, rest.first_chunk()?)));
+        let (number, checksum) = fields.ok_or_else(|| damaged(&pointer, "is too short"))?;
+        let list = keyspace.join(format!("v{}", u64::from_le_bytes(*number)));
+        check_file(&list, u128::from_le_bytes(*checksum))?;
+    }
+    Ok(())
+}
+
+/// Compares a file with its checksum. Returns its size.
+pub(super) fn check_file(path: &Path, checksum: u128) -> Result<u64, Error> {
+    let (bytes, found) = read_whole(path).map_err(|error| unreadable(path, error))?;
+    if found == checksum { Ok(bytes) } else { Err(damaged(path, "does not match its checksum")) }
+}
+
+/// Returns the size of a file and its XXH3.
+fn read_whole(path: &Path) -> io::Result<(u64, u128)> {
+    let mut file = File::open(path)?;
+    let mut hasher = Xxh3Default::new();
+    let mut buffer = vec![0; READ_BYTES];
+    let mut bytes = 0;
+    loop {
+        let length = file.read(&mut buffer)?;
+        if length == 0 {
+            return Ok((bytes, hasher.digest128()));
+        }
+        hasher.update(&buffer[..length]);
+        bytes += length as u64;
+    }
+}
+
+/// Names the file behind an error of fjall, if one can be found. fjall's errors name no file, and do not tell a failed read
+/// from a failed write.
+pub(super) fn explain(path: &Path, error: Error) -> Error {
+    let found = match &error {
+        Error::Io { source, .. } if watertable_platform::is_bad_sector(source) => {
+            find_file(&path.join(KEYSPACES), &|file| {
+                let error = read_whole(file).err().filter(watertable_platform::is_bad_sector)?;
+                Some(unreadable(file, error))
+            })
+        }
+        Error::Corrupt { doing: "open", source: Damage::Fjall(_) } => {
+            find_file(&path.join(KEYSPACES), &|file| {
+                let is_empty = file.metadata().is_ok_and(|metadata| metadata.len() == 0);
+                is_empty.then(|| damaged(file, "is empty"))
+            })
+        }
+        _ => None,
+    };
+    found.unwrap_or(error)
+}
+
+fn find_file(path: &Path, check: &dyn Fn(&Path) -> Option<Error>) -> Option<Error> {
+    if !path.is_dir() {
+        return check(path);
+    }
+    children(path).ok()?.iter().find_map(|child| find_file(child, check))
+}
+
+/// What a directory holds; nothing if it is a file or does not exist.
+fn children(path: &Path) -> io::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(Vec::new());
+    }
+    fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+fn require(path: &Path) -> Result<(), Error> {
+    fs::metadata(path).map(drop).map_err(|error| unreadable(path, error))
+}
+
+fn unreadable(path: &Path, source: io::Error) -> Error {
+    if Damage::explains_read(&source) {
+        return damaged(path, &format!("cannot be read: {source}"));
+    }
+    Error::Io { doing: "check its files", source }
+}
+
+pub(super) fn damaged(path: &Path, what: &str) -> Error {
+    Error::Corrupt {
+        doing: "read its files",
+        source: Damage::File { path: path.into(), what: what.to_owned() },
+    }
+}

@@ -1,0 +1,84 @@
+//! The interface by which a node repairs its item store while the store is in use.
+//!
+//! ```text
+//!              a read fails             salvage                    refill
+//!   intact ─────────────────► damaged files ─────► new files, holes ─────► intact
+//!      └──────────────────────── distrust ──────────────────┘
+//! ```
+//!
+//! No engine can delete or merge a block that it cannot read. So a *salvage* copies everything that can be read into new files.
+//! What cannot be read becomes a *hole* (`holes`). A *refill* then fetches only the items of the holes from other replicas. The
+//! old files are deleted once no hole is left.
+
+use bytes::Bytes;
+use watertable_core::{model::id::GroupId, partition::Span};
+
+use super::Error;
+
+/// Repairs a store. One thread at a time salvages or refills. All calls may wait for the disk, unless they say otherwise.
+pub trait Repair {
+    /// Whether the engine's files have been found damaged, also before the store was last opened. Never blocks.
+    fn has_damaged_files(&self) -> bool;
+
+    /// The holes, in the order of their keys. Never blocks.
+    fn holes(&self) -> Vec<Span>;
+
+    /// The holes, and the keys at which reads have met damaged files. Never blocks.
+    fn unreadable(&self) -> Vec<Span>;
+
+    /// Whether the engine can be salvaged. Never blocks.
+    fn can_salvage(&self) -> bool;
+
+    /// Takes one short step of a salvage, and begins one if none is under way. `groups` must include all that have a state.
+    /// After an error the salvage is cancelled, and the store is as it was.
+    fn salvage(&self, groups: &[GroupId]) -> Result<Salvaged, Error>;
+
+    /// Cancels a salvage, and deletes its files.
+    fn cancel_salvage(&self);
+
+    /// Whether files that a salvage has replaced may still be on the disk. Never blocks.
+    fn has_replaced_files(&self) -> bool;
+
+    /// Deletes those files, unless there are holes, or a view still uses the files.
+    fn delete_replaced_files(&self) -> Result<(), Error>;
+
+    /// Makes holes of ranges whose items can be read, but are wrong. Durable when this returns.
+    fn distrust(&self, ranges: &[Span]) -> Result<(), Error>;
+
+    /// Ends the holes that lie outside of these ranges, because no replica here has their keys.
+    fn forget_holes_outside(&self, owned: &[Span]) -> Result<(), Error>;
+
+    /// Begins to note which keys of a range are written. Returns `false` if the store is too busy at the moment.
+    fn begin_refill(&self, range: &Span) -> bool;
+
+    /// Replaces the items of a range, and ends its hole. The range must be a part of the one in
+    /// [`begin_refill`](Self::begin_refill). Keys that were written since then keep their values. So `items` must be as of
+    /// a commit between that call and this one. Returns `false` if the refill must begin again.
+    fn finish_refill(&self, range: &Span, items: &[(Bytes, Bytes)]) -> Result<bool, Error>;
+
+    /// Compares the file that follows `after` with its checksum. `None`: there are no more. An engine without checksums of
+    /// whole files has none: reading its items checks all its pages.
+    fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error>;
+}
+
+/// The result of a step of a salvage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Salvaged {
+    /// So many bytes were copied, perhaps none: call again.
+    Partly(usize),
+    /// The store uses the new files.
+    Wholly,
+}
+
+/// Orders the files of a store: their kind, and their number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FileId(pub(crate) u8, pub(crate) u64);
+
+/// A file that matches its checksum.
+#[derive(Clone, Copy, Debug)]
+pub struct VerifiedFile {
+    /// Where to continue.
+    pub id: FileId,
+    /// Its size.
+    pub bytes: u64,
+}

@@ -1,0 +1,270 @@
+//! Damages the files of real engines, and repairs them while they are in use.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::{Bound, ControlFlow},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use watertable_core::{
+    model::id::GroupId,
+    partition::{Batch, Span},
+};
+
+use crate::{Engine, Error, Items, Salvaged, contract::encryption, open};
+
+const GROUP: GroupId = GroupId(1);
+const COUNT: u32 = 3000;
+
+type Model = BTreeMap<Bytes, Bytes>;
+
+fn key(number: u32) -> Bytes {
+    format!("k{number:05}").into()
+}
+
+fn value(number: u32) -> Bytes {
+    let noise = |part: u64| (u64::from(number) * 64 + part).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
+    (0..32).flat_map(noise).collect::<Vec<u8>>().into()
+}
+
+fn opened(engine: Engine, path: &Path) -> crate::Opened {
+    open(Some(engine), path, 64 * 1024, (engine == Engine::Redb).then(encryption).as_ref()).unwrap()
+}
+
+fn commit(items: &dyn Items, model: &mut Model, writes: Vec<(Bytes, Option<Bytes>)>) {
+    for (key, value) in &writes {
+        match value {
+            Some(value) => model.insert(key.clone(), value.clone()),
+            None => model.remove(key),
+        };
+    }
+    items.commit(Batch { group: GROUP, state: "state".into(), writes }).unwrap();
+}
+
+/// Fills a store, and closes it.
+fn fill(engine: Engine, path: &Path) -> Model {
+    let items = opened(engine, path).items;
+    let mut model = Model::new();
+    commit(&*items, &mut model, (0..COUNT).map(|number| (key(number), Some(value(number)))).collect());
+    items.flush().unwrap();
+    model
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let children = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    children.flat_map(|child| if child.is_dir() { files(&child) } else { vec![child] }).collect()
+}
+
+fn flip(file: &Path, at: usize) {
+    let mut bytes = fs::read(file).unwrap();
+    bytes[at] ^= 1;
+    fs::write(file, bytes).unwrap();
+}
+
+/// The file with the items.
+fn largest(path: &Path) -> PathBuf {
+    let candidates = files(path).into_iter().filter(|file| file.extension().is_none());
+    candidates.max_by_key(|file| file.metadata().unwrap().len()).unwrap()
+}
+
+fn read_all(items: &dyn Items) -> Result<Model, Error> {
+    let mut found = Model::new();
+    items.range(Bound::Unbounded, Bound::Unbounded, false, &mut |key, value| {
+        found.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// A store with one flipped bit among its items, which a read has met.
+fn damaged(engine: Engine, path: &Path) -> (Arc<dyn Items>, Model) {
+    let model = fill(engine, path);
+    flip(&largest(path), 300_000);
+    let store = opened(engine, path);
+    assert!(store.quarantined.is_none());
+    assert!(matches!(read_all(&*store.items), Err(Error::Corrupt { .. })), "{engine}");
+    assert!(store.items.repair().has_damaged_files());
+    (store.items, model)
+}
+
+fn salvage(items: &dyn Items, mut between_steps: impl FnMut(u32)) {
+    for step in 0.. {
+        if items.repair().salvage(&[GROUP]).unwrap() == Salvaged::Wholly {
+            return;
+        }
+        between_steps(step);
+    }
+}
+
+fn within(model: &Model, (from, to): &Span) -> Vec<(Bytes, Bytes)> {
+    let is_within = |key: &Bytes| key >= from && to.as_ref().is_none_or(|to| key < to);
+    model.iter().filter(|(key, _)| is_within(key)).map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+#[test]
+fn a_damaged_block_costs_only_its_own_items_and_no_write() {
+    for engine in [Engine::Fjall, Engine::Redb] {
+        let directory = tempfile::tempdir().unwrap();
+        let (items, mut model) = damaged(engine, directory.path());
+        salvage(&*items, |step| {
+            let writes = vec![(key(step % 50), None), (key(COUNT - 1 - step % 50), Some(value(step)))];
+            commit(&*items, &mut model, writes);
+        });
+        assert!(!items.repair().has_damaged_files() && items.is_damaged());
+
+        // The hole outlasts a restart, and so do the old files.
+        items.repair().delete_replaced_files().unwrap();
+        drop(items);
+        let items = opened(engine, directory.path()).items;
+        let [hole] = &items.repair().holes()[..] else { panic!("{engine}: {:?}", items.repair().holes()) };
+        let missing = within(&model, hole);
+        assert!((1..100).contains(&missing.len()), "{engine}: {} items", missing.len());
+        assert!(items.repair().has_replaced_files());
+        for (key, value) in &model {
+            let is_missing = missing.iter().any(|(other, _)| other == key);
+            assert_eq!(items.get(key).ok(), (!is_missing).then(|| Some(value.clone())), "{engine}");
+        }
+        assert!(read_all(&*items).is_err());
+
+        assert!(items.repair().begin_refill(hole));
+        assert!(items.repair().finish_refill(hole, &missing).unwrap());
+        assert_eq!(read_all(&*items).unwrap(), model);
+        assert!(!items.is_damaged());
+        items.repair().delete_replaced_files().unwrap();
+        assert!(!directory.path().join(format!("{engine}.replaced-1")).exists());
+    }
+}
+
+#[test]
+fn a_salvage_that_is_cut_off_leaves_the_old_files_in_use() {
+    let directory = tempfile::tempdir().unwrap();
+    let (items, model) = damaged(Engine::Fjall, directory.path());
+    for _ in 0..5 {
+        items.repair().salvage(&[GROUP]).unwrap();
+    }
+    drop(items);
+    let items = opened(Engine::Fjall, directory.path()).items;
+    assert!(items.repair().has_damaged_files() && !directory.path().join("fjall.1").exists());
+    assert_eq!(items.get(&key(COUNT - 1)).unwrap().as_ref(), model.get(&key(COUNT - 1)));
+}
+
+#[test]
+fn a_refill_deletes_wrong_items_and_keeps_newer_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = fill(Engine::Fjall, directory.path());
+    let items = opened(Engine::Fjall, directory.path()).items;
+    let range = (key(10), Some(key(20)));
+    model.remove(&key(11));
+    items.repair().distrust(std::slice::from_ref(&range)).unwrap();
+    assert!(items.get(&key(11)).is_err() && !items.repair().has_damaged_files());
+
+    assert!(items.repair().begin_refill(&range));
+    let fetched = within(&model, &range);
+    commit(&*items, &mut model, vec![(key(12), None), (key(13), Some("newer".into()))]);
+    assert!(items.repair().finish_refill(&range, &fetched).unwrap());
+    assert_eq!(read_all(&*items).unwrap(), model);
+}
+
+#[test]
+fn a_refill_does_not_bring_back_the_items_of_a_removed_replica() {
+    let directory = tempfile::tempdir().unwrap();
+    let model = fill(Engine::Fjall, directory.path());
+    let items = opened(Engine::Fjall, directory.path()).items;
+    let range = (key(0), Some(key(COUNT + 10)));
+    items.repair().distrust(std::slice::from_ref(&range)).unwrap();
+    assert!(items.repair().begin_refill(&range));
+    items.remove(GROUP, std::slice::from_ref(&range)).unwrap();
+    let mut fetched = within(&model, &range);
+    fetched.push((key(COUNT + 1), value(0)));
+    assert!(!items.repair().finish_refill(&range, &fetched).unwrap());
+    assert_eq!(read_all(&*items).unwrap(), Model::new());
+}
+
+#[test]
+fn a_read_ends_at_a_hole_in_either_direction() {
+    let directory = tempfile::tempdir().unwrap();
+    fill(Engine::Fjall, directory.path());
+    let items = opened(Engine::Fjall, directory.path()).items;
+    items.repair().distrust(&[(key(3), Some(key(COUNT - 2)))]).unwrap();
+    let read = |reverse, limit| {
+        let mut count = 0;
+        let read = items.range(Bound::Unbounded, Bound::Unbounded, reverse, &mut |_, _| {
+            count += 1;
+            if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        (count, read.is_ok())
+    };
+    assert_eq!([read(false, 3), read(false, 4)], [(3, true), (3, false)]);
+    assert_eq!([read(true, 2), read(true, 3)], [(2, true), (2, false)]);
+}
+
+#[test]
+fn verifying_the_files_finds_a_bit_that_no_read_has_met() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = fill(Engine::Fjall, directory.path());
+    let items = opened(Engine::Fjall, directory.path()).items;
+    let blob: Vec<u8> = (0..40).flat_map(|number| value(number).to_vec()).collect();
+    commit(&*items, &mut model, vec![(key(0), Some(blob.into()))]);
+    items.flush().unwrap();
+    let verify = || {
+        let mut after = None;
+        let mut bytes = 0;
+        while let Some(file) = items.repair().verify_file(after)? {
+            after = Some(file.id);
+            bytes += file.bytes;
+        }
+        Ok::<_, Error>(bytes)
+    };
+    assert!(verify().unwrap() > u64::from(COUNT) * 200);
+    let file = largest(directory.path());
+    flip(&file, 300_000);
+    let Err(Error::Corrupt { source, .. }) = verify() else { panic!("the bit is not found") };
+    assert!(source.to_string().contains(file.to_str().unwrap()), "{source}");
+    assert!(items.repair().has_damaged_files());
+}
+
+#[test]
+fn a_wrong_list_of_tables_or_an_empty_table_is_quarantined() {
+    let flip_in_list = |path: &Path| {
+        let keyspace = path.join("fjall/keyspaces/1");
+        let number = u64::from_le_bytes(*fs::read(keyspace.join("current")).unwrap().first_chunk().unwrap());
+        flip(&keyspace.join(format!("v{number}")), 45);
+    };
+    let empty_table = |path: &Path| fs::write(largest(path), "").unwrap();
+    for damage in [&flip_in_list as &dyn Fn(&Path), &empty_table] {
+        let directory = tempfile::tempdir().unwrap();
+        fill(Engine::Fjall, directory.path());
+        damage(directory.path());
+        assert!(opened(Engine::Fjall, directory.path()).quarantined.is_some());
+    }
+}
+
+#[test]
+fn a_copy_without_the_empty_files_keeps_its_items_and_later_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut model = fill(Engine::Fjall, directory.path());
+    for round in 0..3 {
+        for name in ["fjall/0.jnl", "fjall/lock"].into_iter().filter(|_| round == 2) {
+            fs::remove_file(directory.path().join(name)).unwrap();
+        }
+        let items = opened(Engine::Fjall, directory.path()).items;
+        commit(&*items, &mut model, vec![(key(0), Some(value(round + 1)))]);
+    }
+    assert_eq!(read_all(&*opened(Engine::Fjall, directory.path()).items).unwrap(), model);
+}
+
+#[test]
+fn a_store_whose_creation_was_cut_off_is_created_again() {
+    let directory = tempfile::tempdir().unwrap();
+    for unfinished in ["fjall", "fjall.new"] {
+        fs::create_dir(directory.path().join(unfinished)).unwrap();
+        for name in ["lock", "0.jnl"] {
+            fs::write(directory.path().join(unfinished).join(name), "").unwrap();
+        }
+    }
+    let model = fill(Engine::Fjall, directory.path());
+    assert_eq!(read_all(&*opened(Engine::Fjall, directory.path()).items).unwrap(), model);
+}

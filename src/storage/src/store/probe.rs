@@ -1,0 +1,91 @@
+//! Finds where the items can be read again after a damaged block.
+//!
+//! The engines do not tell which keys a damaged block had. So keys are taken as large numbers, and reads are tried at growing
+//! distances. The last failed and the first successful try are then brought closer by bisection.
+
+use bytes::Bytes;
+
+/// How many bytes of a key are taken as its number: at least, and at most.
+const WIDTH_MIN: usize = 48;
+const WIDTH_MAX: usize = 128;
+/// The steps of the bisection. The caller finds the exact end by reading backward.
+const BISECTIONS: usize = 24;
+
+/// A key that is greater than `from`, and at which a read succeeds. Reads fail shortly before it. `None`: they fail up to the
+/// end of all keys.
+pub(super) fn find_readable<E>(
+    from: &[u8],
+    mut is_readable: impl FnMut(&[u8]) -> Result<bool, E>,
+) -> Result<Option<Bytes>, E> {
+    let width = (from.len() + 8).clamp(WIDTH_MIN, WIDTH_MAX);
+    let mut unreadable = from.to_vec();
+    unreadable.resize(width, 0);
+    let mut readable = None;
+    let mut bit = 0;
+    while let Some(candidate) = add_power_of_two(&unreadable, bit) {
+        if is_readable(&candidate)? {
+            readable = Some(candidate);
+            break;
+        }
+        unreadable = candidate;
+        bit += 8;
+    }
+    for bit in (0..bit).rev().take(BISECTIONS) {
+        let Some(candidate) = add_power_of_two(&unreadable, bit) else { continue };
+        if is_readable(&candidate)? {
+            readable = Some(candidate);
+        } else {
+            unreadable = candidate;
+        }
+    }
+    Ok(readable.map(Bytes::from))
+}
+
+/// Adds 2 to the power of `bit` to a big-endian number. `None`: the sum does not fit.
+fn add_power_of_two(number: &[u8], bit: usize) -> Option<Vec<u8>> {
+    let mut sum = number.to_vec();
+    let mut carry = 1_u8 << (bit % 8);
+    for byte in sum.iter_mut().rev().skip(bit / 8) {
+        let (added, overflows) = byte.overflowing_add(carry);
+        *byte = added;
+        if !overflows {
+            return Some(sum);
+        }
+        carry = 1;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    /// Reads fail up to `last_bad`. Returns the result and the number of tries.
+    fn probe(from: &[u8], last_bad: &[u8]) -> (Option<Bytes>, usize) {
+        let mut tries = 0;
+        let Ok(found) = find_readable(from, |key| {
+            tries += 1;
+            Ok::<_, Infallible>(key > last_bad)
+        });
+        (found, tries)
+    }
+
+    #[test]
+    fn the_end_of_the_damage_is_found_closely_in_few_tries() {
+        let (found, tries) = probe(b"table-1/item-100", b"table-1/item-240");
+        let found = found.unwrap();
+        assert!(
+            &found[..] > b"table-1/item-240".as_slice() && &found[..] < b"table-1/item-242".as_slice(),
+            "{found:?}"
+        );
+        assert!(tries <= WIDTH_MIN + BISECTIONS, "{tries}");
+    }
+
+    #[test]
+    fn damage_may_reach_from_the_first_key_to_the_last() {
+        assert!(probe(b"", b"a").0.is_some_and(|found| found[0] == b'a'));
+        assert_eq!(probe(b"", &[0xff; WIDTH_MAX]).0, None);
+    }
+}

@@ -1,0 +1,173 @@
+//! Implements [`Repair`] for the store.
+
+use std::{
+    ops::{Bound, ControlFlow},
+    sync::{Arc, PoisonError, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use watertable_core::{model::id::GroupId, partition::Span};
+
+use super::{Store, holes_write, salvage::Salvage};
+use crate::{
+    Error, FileId, Items, Repair, Salvaged, Trouble, VerifiedFile,
+    batch::{Bounds, Writes},
+    hidden::KeyRange,
+    holes::{Holes, next_key},
+    keys,
+};
+
+/// A refill deletes at most so many keys at once.
+const DELETED_KEYS_MAX: usize = 10_000;
+
+fn bounds_of((from, to): &Span) -> Bounds {
+    keys::item_bounds(Bound::Included(from), to.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
+}
+
+impl Store {
+    fn change_holes(&self, change: impl FnOnce(&Holes) -> Holes) -> Result<(), Error> {
+        let mut hidden = self.hide();
+        let holes = change(hidden.holes());
+        if holes != *hidden.holes() {
+            self.disk.write_at_once(Writes::from([holes_write(&holes)]))?;
+            hidden.set_holes(holes);
+        }
+        Ok(())
+    }
+
+    /// Completes the imports and removals that damage had kept from ending when the store was opened.
+    fn finish_stuck_removals(&self) -> Result<(), Error> {
+        let stuck = std::mem::take(&mut *self.stuck.lock().unwrap_or_else(PoisonError::into_inner));
+        self.remove_finish(&Vec::from_iter(stuck), &|| true)
+    }
+}
+
+impl Repair for Store {
+    fn has_damaged_files(&self) -> bool {
+        // If the files are replaced meanwhile, the trouble is that of the old ones.
+        let watch = self.damage.of_present_files();
+        if self.disk.current().trouble() == Some(Trouble::Damaged) {
+            watch.record();
+        }
+        self.damage.is_damaged()
+    }
+
+    fn holes(&self) -> Vec<Span> {
+        self.shown().holes().ranges().iter().map(|hole| (hole.from.clone(), hole.to.clone())).collect()
+    }
+
+    fn unreadable(&self) -> Vec<Span> {
+        let mut ranges = self.holes();
+        ranges.extend(self.damage.failed_keys().iter().map(|key| (key.clone(), Some(next_key(key)))));
+        ranges
+    }
+
+    fn can_salvage(&self) -> bool {
+        self.successors.is_some()
+    }
+
+    fn salvage(&self, groups: &[GroupId]) -> Result<Salvaged, Error> {
+        let successors =
+            self.successors.as_deref().expect("the caller has asked whether the store can be salvaged");
+        let mut slot = self.salvage.lock().unwrap_or_else(PoisonError::into_inner);
+        let stepped = match &mut *slot {
+            Some(salvage) => salvage.step(self, successors, groups),
+            None => Salvage::begin(successors).map(|salvage| {
+                *slot = Some(salvage);
+                Salvaged::Partly(0)
+            }),
+        };
+        slot.take_if(|_| matches!(stepped, Ok(Salvaged::Wholly)));
+        drop(slot);
+        match &stepped {
+            Ok(Salvaged::Wholly) => self.finish_stuck_removals()?,
+            Ok(Salvaged::Partly(_)) => {}
+            Err(_) => self.cancel_salvage(),
+        }
+        stepped
+    }
+
+    fn cancel_salvage(&self) {
+        let salvage = self.salvage.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.disk.pause_at_last().set_successor(None);
+        // The successor's threads end here, and not while writes are paused.
+        drop(salvage);
+        if let Some(Err(error)) = self.successors.as_ref().map(|successors| successors.discard()) {
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "unfinished files of the item store stay for now"
+            );
+        }
+    }
+
+    fn has_replaced_files(&self) -> bool {
+        self.has_replaced_files.load(Ordering::Acquire)
+    }
+
+    fn delete_replaced_files(&self) -> Result<(), Error> {
+        let mut replaced = self.replaced();
+        replaced.retain(|engine| Arc::strong_count(engine) > 1);
+        let is_in_use = !replaced.is_empty();
+        drop(replaced);
+        let is_needed = is_in_use || !self.holes().is_empty();
+        let Some(successors) = self.successors.as_ref().filter(|_| !is_needed) else { return Ok(()) };
+        // The old data stay until the new ones are durable.
+        self.flush()?;
+        successors.delete_replaced()?;
+        self.has_replaced_files.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    fn distrust(&self, ranges: &[Span]) -> Result<(), Error> {
+        self.change_holes(|holes| holes.with(&KeyRange::all(ranges)))?;
+        self.flush()
+    }
+
+    fn forget_holes_outside(&self, owned: &[Span]) -> Result<(), Error> {
+        self.change_holes(|holes| holes.without(holes.without(&KeyRange::all(owned)).ranges()))
+    }
+
+    fn begin_refill(&self, range: &Span) -> bool {
+        self.refilled_version.store(self.shown().holes_version(), Ordering::Release);
+        self.disk.pause().map(|mut paused| paused.begin_noting(bounds_of(range))).is_some()
+    }
+
+    fn finish_refill(&self, range: &Span, items: &[(Bytes, Bytes)]) -> Result<bool, Error> {
+        let refilled = KeyRange { from: range.0.clone(), to: range.1.clone() };
+        assert!(
+            items.iter().all(|(key, _)| refilled.contains(key)),
+            "the items of a refill lie in its range"
+        );
+        let mut writes: Writes =
+            items.iter().map(|(key, value)| (keys::item(key), Some(value.clone()))).collect();
+        let mut deleted = 0;
+        let listed = self.disk.view().sizes(bounds_of(range), &mut |key, _| {
+            if !writes.contains_key(key) {
+                writes.insert(Bytes::copy_from_slice(key), None);
+                deleted += 1;
+            }
+            if deleted < DELETED_KEYS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        self.damage.over(listed)?;
+        let mut hidden = self.hide();
+        let Some(mut paused) = self.disk.pause() else { return Ok(false) };
+        let Some(mut writes) = paused.without_noted(writes) else { return Ok(false) };
+        // An import or a removal may have taken the range meanwhile.
+        if hidden.holes_version() != self.refilled_version.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        let is_complete = deleted < DELETED_KEYS_MAX;
+        let holes = if is_complete { hidden.holes().without(&[refilled]) } else { hidden.holes().clone() };
+        writes.extend([holes_write(&holes)]);
+        paused.write(writes)?;
+        hidden.set_holes(holes);
+        drop((paused, hidden));
+        // An empty write lets the engine see how much has collected, and slow the refill down.
+        self.disk.write(Writes::new()).map(|()| is_complete)
+    }
+
+    fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        let watch = self.damage.of_present_files();
+        watch.over(self.disk.current().verify_file(after))
+    }
+}

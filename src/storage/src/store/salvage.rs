@@ -1,0 +1,206 @@
+//! Copies everything that can be read into a successor of the engine, and puts the successor in use.
+//!
+//! Invariants:
+//! - Below `Salvage::next` and outside of the holes, the successor has exactly the items of the engine in use.
+//! - The successor is adopted only once it has flushed every write. So no flush that has succeeded is undone.
+//! - A range becomes a hole only if reads of it fail again and again, as damage.
+
+use std::{
+    ops::{Bound, ControlFlow},
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use watertable_core::model::id::GroupId;
+
+use super::{Store, holes_write, probe::find_readable};
+use crate::{
+    Error, Salvaged,
+    batch::{Bounds, SCALE, Writes},
+    disk::Disk,
+    error::catch_damage,
+    hidden::KeyRange,
+    holes::next_key,
+    keys,
+    successors::Successors,
+};
+
+/// How much one step copies, about.
+const STEP_BYTES: usize = 1024 * 1024 / SCALE;
+/// The successor is flushed whenever this much has been copied.
+const FLUSH_BYTES: usize = 32 * 1024 * 1024 / SCALE;
+
+/// A salvage that is under way.
+pub(super) struct Salvage {
+    successor: Arc<dyn Disk>,
+    stage: Stage,
+    holes: Vec<KeyRange>,
+    unflushed_bytes: usize,
+}
+
+enum Stage {
+    /// The successor gets no writes yet.
+    Created,
+    /// The states of groups and the marks of imports and removals are still to be copied.
+    States,
+    /// The items from this key on are still to be copied.
+    Items(Bytes),
+    Complete,
+}
+
+impl Salvage {
+    pub(super) fn begin(successors: &dyn Successors) -> Result<Self, Error> {
+        let successor = successors.create()?.into();
+        Ok(Self { successor, stage: Stage::Created, holes: Vec::new(), unflushed_bytes: 0 })
+    }
+
+    pub(super) fn step(
+        &mut self,
+        store: &Store,
+        successors: &dyn Successors,
+        groups: &[GroupId],
+    ) -> Result<Salvaged, Error> {
+        match &self.stage {
+            Stage::Created => {
+                if let Some(mut paused) = store.disk.pause() {
+                    paused.set_successor(Some(self.successor.clone()));
+                    self.stage = Stage::States;
+                }
+            }
+            Stage::States => self.copy_states(store, groups)?,
+            Stage::Items(from) => return self.copy_items(store, from.clone()).map(Salvaged::Partly),
+            Stage::Complete => return self.finish(store, successors),
+        }
+        Ok(Salvaged::Partly(0))
+    }
+
+    /// Errors: a state cannot be read. Without its state, nobody knows which of a group's items are there.
+    fn copy_states(&mut self, store: &Store, groups: &[GroupId]) -> Result<(), Error> {
+        if !begin_noting(store, (keys::all_states().0, Bound::Unbounded)) {
+            return Ok(());
+        }
+        let view = store.as_of_now();
+        let mut writes = Writes::new();
+        // A get reads only the newest block with its key, while a range would read the older ones, too.
+        for key in groups.iter().map(|group| keys::state(*group)) {
+            let state = catch_damage("read a state", || view.disk.get(&key))?;
+            writes.insert(key, state);
+        }
+        for (group, ranges) in view.hidden.groups() {
+            writes.insert(keys::emptying(group), Some(keys::encode_ranges(ranges)));
+        }
+        if self.write_unless_newer(store, writes)? {
+            self.stage = Stage::Items(Bytes::new());
+        }
+        Ok(())
+    }
+
+    /// Returns how many bytes were copied.
+    fn copy_items(&mut self, store: &Store, from: Bytes) -> Result<usize, Error> {
+        let bounds = keys::item_bounds(Bound::Included(&from), Bound::Unbounded);
+        if !begin_noting(store, bounds.clone()) {
+            return Ok(0);
+        }
+        let mut writes = Writes::new();
+        let mut bytes = 0;
+        let read = catch_damage("read items", || {
+            store.disk.view().range(bounds, false, &mut |key, value| {
+                bytes += key.len() + value.len();
+                writes.insert(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
+                if bytes < STEP_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+        });
+        let after_last = writes.last_key_value().and_then(|(key, _)| keys::parse_item(key)).map(next_key);
+        let next = match (read, after_last) {
+            (Ok(()), _) if bytes < STEP_BYTES => Stage::Complete,
+            // After an error, the next step meets that error at once.
+            (_, Some(after_last)) => Stage::Items(after_last),
+            (_, None) => return self.skip_damage(store, from).map(|()| 0),
+        };
+        if !self.write_unless_newer(store, writes)? {
+            return Ok(0);
+        }
+        self.stage = next;
+        self.unflushed_bytes += bytes;
+        if self.unflushed_bytes >= FLUSH_BYTES {
+            self.successor.flush()?;
+            self.unflushed_bytes = 0;
+        }
+        Ok(bytes)
+    }
+
+    /// Makes a hole from a key at which a read has failed up to the next key that can be read.
+    fn skip_damage(&mut self, store: &Store, from: Bytes) -> Result<(), Error> {
+        if is_readable(store, &from)? {
+            return Ok(());
+        }
+        let readable = find_readable(&from, |key| is_readable(store, key))?;
+        // Reading backward finds the items between the damage and that key.
+        let before = readable.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let bounds = keys::item_bounds(Bound::Excluded(&from), before);
+        let mut to = readable.clone();
+        let read = catch_damage("read items", || {
+            store.disk.view().range(bounds, true, &mut |key, _| {
+                to = keys::parse_item(key).map(Bytes::copy_from_slice);
+                ControlFlow::Continue(())
+            })
+        });
+        // Whatever has ended that read, the items before its last one stay in the hole.
+        drop(read);
+        assert!(to.as_ref().is_none_or(|to| *to > from), "a hole is not empty");
+        self.stage = to.clone().map_or(Stage::Complete, Stage::Items);
+        self.holes.push(KeyRange { from, to });
+        Ok(())
+    }
+
+    /// Writes copied values to the successor, except where it has newer ones. Returns `false` if they must be read again.
+    fn write_unless_newer(&self, store: &Store, writes: Writes) -> Result<bool, Error> {
+        let Some(mut paused) = store.disk.pause() else { return Ok(false) };
+        let Some(writes) = paused.without_noted(writes) else { return Ok(false) };
+        self.successor.write_at_once(writes).map(|()| true)
+    }
+
+    fn finish(&mut self, store: &Store, successors: &dyn Successors) -> Result<Salvaged, Error> {
+        // Reads and writes wait for the second flush. This one leaves little for it to do.
+        self.successor.flush()?;
+        let mut hidden = store.hide();
+        let Some(mut paused) = store.disk.pause() else { return Ok(Salvaged::Partly(0)) };
+        if !paused.is_successor_sound() {
+            let source = std::io::Error::other("a write to the new files has failed");
+            return Err(Error::Io { doing: "switch to new files", source });
+        }
+        let holes = hidden.holes().with(&self.holes);
+        self.successor.write_at_once(Writes::from([holes_write(&holes)]))?;
+        self.successor.flush()?;
+        if let Err(error) = successors.adopt() {
+            // Both engines hold every write so far, but only one will get the next ones.
+            store.fail_for_good(&error);
+        }
+        store.replaced().push(paused.replace());
+        store.has_replaced_files.store(true, Ordering::Release);
+        hidden.set_holes(holes);
+        store.damage.on_replaced();
+        Ok(Salvaged::Wholly)
+    }
+}
+
+fn begin_noting(store: &Store, bounds: Bounds) -> bool {
+    store.disk.pause().map(|mut paused| paused.begin_noting(bounds)).is_some()
+}
+
+/// Whether the first item from a key on can be read.
+fn is_readable(store: &Store, from: &[u8]) -> Result<bool, Error> {
+    /// With redb, the failed read of a client makes the reads beside it fail, too.
+    const TRIES: u32 = 8;
+    let bounds = keys::item_bounds(Bound::Included(from), Bound::Unbounded);
+    let mut tries = 1;
+    loop {
+        let read = || store.disk.view().range(bounds.clone(), false, &mut |_, _| ControlFlow::Break(()));
+        match catch_damage("read items", read) {
+            Ok(()) => return Ok(true),
+            Err(Error::Corrupt { .. }) => return Ok(false),
+            Err(error) if tries == TRIES => return Err(error),
+            Err(_) => tries += 1,
+        }
+    }
+}
