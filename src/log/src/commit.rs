@@ -7,14 +7,15 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use watertable_core::model::id::Position;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
-    group::{Cell, Hard},
+    group::{Cell, Hard, lock},
     queue::{Action, Operation},
     run::first_index,
     segment::Lane,
+    witness::SyncedWrite,
     writer::{Durable, Encoded, LaneFile, Live, Placed, Writer},
 };
 
@@ -25,6 +26,7 @@ impl Writer {
         // There may be thousands of segments, and most batches only append.
         let only_appends = |it: &Encoded| matches!(it.operation.work, Some((_, Action::Append { .. })));
         let may_free = !self.batch.iter().all(only_appends);
+        let mut changed: [Vec<GroupId>; 2] = Default::default();
         for Encoded { operation, lane, frames } in mem::take(&mut self.batch) {
             let mut placed = placed.by_ref().take(frames);
             let has_failed = |lane: Lane| failed[lane as usize].is_some();
@@ -36,13 +38,24 @@ impl Writer {
             let Operation { work, done } = operation;
             if let (Some((cell, action)), Some(lane)) = (work, lane) {
                 self.commit_action(&cell, lane, action, &mut placed);
+                changed[lane as usize].push(cell.id);
             }
             self.finished.push((done, Ok(())));
+        }
+        for (lane, groups) in Lane::ALL.into_iter().zip(changed) {
+            self.tell_witness(lane, &groups);
         }
         if may_free {
             self.release_dead();
         }
         self.evict();
+    }
+
+    fn tell_witness(&mut self, lane: Lane, changed: &[GroupId]) {
+        let Some((sequence, bytes)) = self.lanes[lane as usize].synced.take() else { return };
+        let state = |group: &GroupId| Some((*group, self.groups.get(group)?.hard.clone()));
+        let groups = changed.iter().filter_map(state).collect();
+        self.shared.witness.note(lane, SyncedWrite { sequence, bytes, groups });
     }
 
     fn commit_action(
@@ -164,6 +177,8 @@ impl Writer {
     pub(crate) fn release_dead(&mut self) {
         let last = |lane: Lane| self.live.values().rfind(|live| live.segment.lane == lane);
         let kept = Lane::ALL.map(|lane| last(lane).map(|live| live.segment.sequence));
+        *lock(&self.shared.damage.lasts) =
+            Lane::ALL.map(|lane| last(lane).map(|live| Arc::downgrade(&live.segment)).unwrap_or_default());
         for (last, sequence) in self.shared.counters.lasts.iter().zip(kept) {
             last.store(sequence.unwrap_or(0), Ordering::Release);
         }

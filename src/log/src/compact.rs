@@ -25,6 +25,7 @@ use super::{
     group::lock,
     handle::{Done, Log, Shared},
     keeper::spare_dir,
+    repair::Patches,
     run::{FrameAt, Frames, Run},
     segment::{
         FRAME_AT_BYTES, HEADER_BYTES, Header, RUN_BYTES, SealedFrames, SealedRun, Segment, TRAILER_BYTES,
@@ -43,8 +44,8 @@ const FREE_DIVISOR: u64 = 8;
 /// What still counts of a sealed segment.
 pub(super) struct Remains {
     pub segment: Arc<Segment>,
-    header: Header,
     runs: Vec<(GroupId, Run, Vec<FrameAt>)>,
+    patches: Patches,
 }
 
 /// A durable copy that has not replaced its segment yet.
@@ -73,6 +74,11 @@ pub(super) fn saves_enough(shared: &Shared, capacity: u64, copy_bytes: u64) -> b
 impl Remains {
     /// Reads the lists of frames. `None`: the segment is gone, or is the last of its lane.
     pub(crate) fn find(shared: &Shared, sequence: u64) -> Result<Option<Self>, Error> {
+        Self::find_with(shared, sequence, Patches::default())
+    }
+
+    /// The same, with entries that take the place of unreadable ones.
+    pub(crate) fn find_with(shared: &Shared, sequence: u64, patches: Patches) -> Result<Option<Self>, Error> {
         let mut found = Vec::new();
         for cell in shared.all_cells() {
             let locked = cell.lock();
@@ -87,20 +93,18 @@ impl Remains {
             if !Arc::ptr_eq(&run.segment, &segment) {
                 return Ok(None); // it is just being replaced
             }
-            let mut frames = segment.sealed_frames(group, sealed)?;
+            let listed = segment.sealed_frames(group, sealed);
+            let mut frames = listed.or_else(|error| patches.frames_of(group, &run).ok_or(error))?;
             frames
                 .retain(|frame| frame.first <= run.last && frame.first + u64::from(frame.count) > run.first);
             runs.push((group, run, frames));
         }
-        let bytes = segment.read(0, HEADER_BYTES as usize)?;
-        let header = Header::decode(bytes.first_chunk().expect("as many bytes as were read"));
-        let header = header.map_err(|(what, _)| segment.corrupt(0, None, what))?;
-        Ok(Some(Self { segment, header, runs }))
+        Ok(Some(Self { segment, runs, patches }))
     }
 
     /// Where the segment's first frame begins.
     pub(crate) fn frames_start(&self) -> u64 {
-        self.header.frames_start()
+        self.segment.header.frames_start()
     }
 
     /// Where the frames with entries that count are in the segment, with their padding, in the order of their offsets.
@@ -123,17 +127,17 @@ impl Remains {
     pub(crate) fn bytes(&self) -> u64 {
         let frames = self.runs.iter().flat_map(|(_, _, frames)| frames);
         let frames: u64 = frames.map(|frame| align(u64::from(frame.length)) + FRAME_AT_BYTES).sum();
-        self.header.frames_start() + frames + self.runs.len() as u64 * RUN_BYTES + TRAILER_BYTES
+        self.segment.header.frames_start() + frames + self.runs.len() as u64 * RUN_BYTES + TRAILER_BYTES
     }
 
     /// Writes the copy to `path`. Verifies all that it reads, so that a bad read does not become damage.
     fn copy(mut self, shared: &Shared, path: &Path) -> Result<Compacted, Error> {
         let from = &self.segment;
-        let mut header = self.header;
-        let checkpoint = from.read(HEADER_BYTES, header.checkpoint_bytes as usize)?;
-        if crc32c::crc32c_append(from.seed, &checkpoint) != header.checkpoint_crc {
-            return Err(from.corrupt(HEADER_BYTES, None, "the checksum of the checkpoint does not match"));
-        }
+        let mut header = from.header;
+        // Recovery reads only the checkpoint of a lane's last segment, so the copy can do without a damaged one.
+        let checkpoint = from.checkpoint().unwrap_or_default();
+        header.checkpoint_bytes = narrow(checkpoint.len());
+        header.checkpoint_crc = crc32c::crc32c_append(from.seed, &checkpoint);
         let file = shared.files.create(path).map_err(Error::io("create", path))?;
         // The header follows at the end, when the capacity is known.
         let mut output = Output { file: &*file, path, written: 0, buffer: vec![0; HEADER_BYTES as usize] };
@@ -141,7 +145,10 @@ impl Remains {
         let mut entries = 0;
         for (group, run, frames) in &mut self.runs {
             for at in frames {
-                let (head, bytes) = read_counting(from, *group, run, at)?;
+                let (head, bytes) = match self.patches.frame(from, *group, run, at) {
+                    Some(patched) => patched,
+                    None => read_counting(from, *group, run, at)?,
+                };
                 let offset = narrow(output.position() as usize);
                 *at = FrameAt { first: head.index, offset, length: narrow(bytes.len()), count: head.count };
                 entries += u64::from(head.count);
@@ -257,7 +264,7 @@ impl Log {
             Ok(Some(remains)) if saves_enough(shared, remains.segment.capacity, remains.bytes()) => {
                 self.replace_by_copy(remains, done);
             }
-            other => done(other.map(drop)),
+            other => done(other.map(drop).inspect_err(|error| shared.damage.note(error))),
         }
     }
 
@@ -271,7 +278,10 @@ impl Log {
                 // The writer looks for copies after every batch, before it reports the batch's results.
                 self.sync(Box::new(move |synced| done(lock(&failure).take().map_or(synced, Err))));
             }
-            Err(error) => done(Err(error)),
+            Err(error) => {
+                shared.damage.note(&error);
+                done(Err(error));
+            }
         }
     }
 }

@@ -100,14 +100,17 @@ impl Log {
             Erasure::Clean(sequence) => match clean_in_place(shared, sequence) {
                 Ok(Cleaned::NeedsCopy(remains)) => self.replace_by_copy(remains, done),
                 Ok(Cleaned::InPlace) => done(Ok(())),
-                Err(error) => done(Err(error)),
+                Err(error) => {
+                    shared.damage.note(&error);
+                    done(Err(error));
+                }
             },
             Erasure::Spares => done(shared.keeper.clear_due_spares(shared)),
         }
     }
 }
 
-fn is_last(shared: &Shared, sequence: u64) -> bool {
+pub(super) fn is_last(shared: &Shared, sequence: u64) -> bool {
     shared.counters.lasts.iter().any(|last| last.load(Ordering::Acquire) == sequence)
 }
 

@@ -38,12 +38,8 @@ pub enum Error {
         /// The cause.
         source: Arc<io::Error>,
     },
-    /// Fatal: stored bytes are not what was written.
-    #[error(
-        "{what} in {file} at byte {offset}{}. Do not start this node on it: check the disk, set the whole data \
-         directory aside (never the log alone), and join the cluster as a new node",
-        of_group(*group)
-    )]
+    /// Stored bytes are not what was written. A log that is open can be [mended](crate::Log::mend).
+    #[error("{what} in {file} at byte {offset}{}", of_group(*group))]
     Corrupt {
         /// The damaged file.
         file: PathBuf,
@@ -85,6 +81,11 @@ fn of_group(group: Option<GroupId>) -> String {
 }
 
 impl Error {
+    /// Whether stored bytes could not be read, so that a repair may help.
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Io { doing: "read", .. })
+    }
+
     /// Whether the process must stop: nothing the log says from now on can be trusted.
     #[cfg(test)]
     pub(crate) fn is_fatal(&self) -> bool {

@@ -27,9 +27,11 @@ use super::{
     queue::Queue,
     reader::{self, FrameCache},
     recover,
+    repair::Damage,
     run::{Frames, Run},
     segment::{Lane, lane_dir},
     sparse::Survey,
+    witness::Witness,
     writer::Writer,
 };
 
@@ -223,6 +225,8 @@ pub(super) struct Shared {
     /// Copies that wait for the writer to put them in place of their segments.
     pub compacted: Mutex<Vec<Compacted>>,
     pub leftovers: Leftovers,
+    pub damage: Damage,
+    pub witness: Witness,
     /// The sequences of segments that wait for the writer to end them early.
     pub ending: Mutex<Vec<u64>>,
 }
@@ -295,6 +299,7 @@ impl Log {
         let locked = prepare_dirs(&*files, &dir)?;
         let keeper = Keeper::open(&*files, &dir, &options)?;
         let recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
+        let witness = Witness::open(&*files, &dir, &recovered)?;
         let cells = recovered.groups.iter().map(|(group, durable)| (*group, durable.cell.clone())).collect();
         let shared = Arc::new(Shared {
             files,
@@ -305,6 +310,8 @@ impl Log {
             survey: Mutex::default(),
             compacted: Mutex::default(),
             leftovers: Leftovers::default(),
+            damage: Damage::default(),
+            witness,
             ending: Mutex::default(),
             cells: RwLock::new(cells),
             dir,
@@ -354,7 +361,9 @@ impl Log {
         to_index: u64,
         bytes_max: usize,
     ) -> Result<Vec<(Position, Bytes)>, Error> {
-        reader::read(&self.0.shared, group, from_index, to_index, bytes_max)
+        let shared = &self.0.shared;
+        reader::read(shared, group, from_index, to_index, bytes_max)
+            .inspect_err(|error| shared.damage.note(error))
     }
 
     /// Whether a read from `index` on needs no disk: the entry is in the tail, or behind the last one.
@@ -560,7 +569,12 @@ impl Inner {
                 let _ = thread.join();
             }
         }
-        lock(&self.lock).take();
+        // Without the lock, the files may be those of another log by now.
+        if let Some(_locked) = lock(&self.lock).take()
+            && let Err(error) = self.shared.witness.store(&self.shared)
+        {
+            tracing::debug!(%error, "could not record how far the log is synced");
+        }
     }
 }
 

@@ -39,8 +39,8 @@
 //! # Torn tails and damage
 //! Recovery cuts the last segment of a lane at its first bad frame. Every frame records where its write batch began.
 //! An intact frame of a *later* batch behind the bad frame proves that the bad frame had been synced. That is damage,
-//! not a torn tail: the log answers `Corrupt` and refuses to start. (Damage in the very last batch of a lane looks
-//! like a torn tail; nothing on this disk can tell them apart.)
+//! not a torn tail: the log answers `Corrupt` and refuses to start. Damage in the very last batch of a lane looks
+//! like a torn tail: only the `witness` tells them apart. Damage that an open log finds is mended (`repair`).
 //!
 //! # When the queue or the disk is full
 //! - *Queue*: a submission blocks its thread while `queue_bytes_max` bytes or more wait to be written, for at most
@@ -82,6 +82,7 @@ mod pages;
 mod queue;
 mod reader;
 mod recover;
+mod repair;
 mod roll;
 mod run;
 mod scan;
@@ -89,6 +90,7 @@ mod segment;
 mod sparse;
 mod submit;
 mod tail;
+mod witness;
 mod writer;
 
 pub use erase::Erasure;
@@ -96,6 +98,7 @@ pub use error::Error;
 pub use files::{File, Files, StdFiles};
 pub use handle::{Clock, Done, Log, Observer, Options, Progress, Work, WriteBatch, Writing};
 pub use memory::{Crash, MemoryFiles};
+pub use repair::{Inspection, Patches, Unreadable};
 pub use segment::Lane;
 
 #[cfg(test)]
@@ -110,3 +113,5 @@ mod files_test;
 mod full_test;
 #[cfg(test)]
 mod log_test;
+#[cfg(test)]
+mod repair_test;

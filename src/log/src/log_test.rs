@@ -62,7 +62,7 @@ pub(super) fn indexes(log: &Log, group: GroupId, from: u64) -> Vec<u64> {
     read.into_iter().map(|(position, _)| position.index).collect()
 }
 
-fn segments(disk: &MemoryFiles, lane: &str) -> Vec<PathBuf> {
+pub(super) fn segments(disk: &MemoryFiles, lane: &str) -> Vec<PathBuf> {
     let dir = Path::new("/log").join(lane);
     disk.list(&dir).expect("a lane is a directory").into_iter().map(|name| dir.join(name)).collect()
 }

@@ -239,8 +239,7 @@ impl MemoryFiles {
     }
 
     /// Flips a bit of a file, durably, as a decaying disk does.
-    #[cfg(test)]
-    pub(crate) fn flip(&self, path: &Path, offset: u64) -> io::Result<()> {
+    pub fn flip(&self, path: &Path, offset: u64) -> io::Result<()> {
         let disk = lock(&self.disk);
         let mut inode = lock(disk.names.get(path).ok_or(io::ErrorKind::NotFound)?);
         let (page, at) = (offset / PAGE_BYTES as u64, offset as usize % PAGE_BYTES);

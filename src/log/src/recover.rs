@@ -39,6 +39,8 @@ pub(super) struct Recovered {
     pub live: BTreeMap<u64, Live>,
     /// The sequences of the segments that may hold leftovers.
     pub suspects: Vec<u64>,
+    /// For each lane, the sequence of its last segment and the end of that segment's frames; zeros if it has none.
+    pub ends: [(u64, u64); 2],
     /// Number of the next frame.
     pub number: u64,
     /// Life of this process.
@@ -97,8 +99,12 @@ pub(super) fn recover(
     let number = lanes.iter().flat_map(numbers).max().unwrap_or(0);
     let sequence = live.last_key_value().map_or(1, |(sequence, _)| sequence + 1);
     let suspects = lanes.iter().flat_map(|lane| suspects(lane, &groups)).collect();
+    let ends = lanes.each_ref().map(|lane| {
+        let last = lane.segments.last().zip(lane.scan.as_ref());
+        last.map_or((0, 0), |(found, scan)| (found.segment.sequence, scan.end))
+    });
     let actives = lanes.map(|lane| active(lane, &groups));
-    Ok(Recovered { groups, actives, live, suspects, number, life, sequence })
+    Ok(Recovered { groups, actives, live, suspects, ends, number, life, sequence })
 }
 
 /// The segments of a lane that may hold leftovers. Only an unsealed segment was read far enough to rule that out.

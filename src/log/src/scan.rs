@@ -65,7 +65,13 @@ pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) 
             return Err(segment.corrupt(scan.end, group, "a frame of a sealed segment is damaged"));
         }
         Some(_) => {}
-        None => check_torn(segment, &bytes, &scan, next_number, start)?,
+        None => {
+            check_torn(segment, &bytes, &scan, next_number, start)?;
+            let next = bytes.get((scan.end - start) as usize..).and_then(frame::peek);
+            if let Some((_, bytes, _)) = next.filter(|(head, ..)| goes_on(head, &scan, next_number, start)) {
+                tracing::warn!(file = ?segment, offset = scan.end, bytes, "the log ends with an incomplete frame, which is dropped");
+            }
+        }
     }
     scan.has_stale_tail = !is_zeros(bytes.get((scan.end - start) as usize..).unwrap_or_default());
     Ok(scan)

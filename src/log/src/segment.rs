@@ -339,6 +339,8 @@ pub(super) struct Segment {
     pub lane: Lane,
     pub sequence: u64,
     pub capacity: u64,
+    /// As it was written or first read, so that the file can be written anew if its header is damaged.
+    pub header: Header,
     /// How often it was compacted since the log was opened.
     pub generation: u64,
     /// The value that its checksums start from.
@@ -375,6 +377,7 @@ impl Segment {
             lane: header.lane,
             sequence: header.sequence,
             capacity: header.capacity,
+            header: *header,
             generation: 0,
             seed: frame::seed(header.sequence),
             filled: AtomicU64::new(filled),
@@ -434,6 +437,15 @@ impl Segment {
     pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; length];
         self.file.read_at(offset, &mut bytes).map_err(Error::io("read", &self.path))?;
+        Ok(bytes)
+    }
+
+    /// The bytes of the checkpoint. Errors: they cannot be read, or do not match their checksum.
+    pub(crate) fn checkpoint(&self) -> Result<Vec<u8>, Error> {
+        let bytes = self.read(HEADER_BYTES, self.header.checkpoint_bytes as usize)?;
+        if crc32c::crc32c_append(self.seed, &bytes) != self.header.checkpoint_crc {
+            return Err(self.corrupt(HEADER_BYTES, None, "the checksum of the checkpoint does not match"));
+        }
         Ok(bytes)
     }
 

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io, mem,
+    ops::Range,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -93,6 +94,8 @@ pub(super) struct LaneFile {
     /// Frames of the current batch, to be written at the active segment's position.
     pub buffer: Vec<u8>,
     pub frames: u32,
+    /// The segment and the bytes in it to which the current batch was written and synced.
+    pub synced: Option<(u64, Range<u64>)>,
 }
 
 /// An encoded operation of the current batch.
@@ -245,7 +248,7 @@ impl Writer {
         mut head: Head,
         encode: impl FnOnce(&mut Vec<u8>, &Segment, &Head) -> u32,
     ) -> (u64, u32, u32) {
-        let LaneFile { active, buffer, frames } = &mut self.lanes[lane as usize];
+        let LaneFile { active, buffer, frames, .. } = &mut self.lanes[lane as usize];
         let active = active.as_ref().expect("room was made in a segment");
         assert!(!active.reopen, "a new life begins before the first frame is put");
         head.number = self.number;
@@ -274,7 +277,7 @@ impl Writer {
 
     fn write_lane(&mut self, lane: Lane) -> Result<(), Error> {
         let clock = self.shared.options.clock.clone();
-        let LaneFile { active, buffer, frames } = &mut self.lanes[lane as usize];
+        let LaneFile { active, buffer, frames, synced } = &mut self.lanes[lane as usize];
         if buffer.is_empty() {
             return Ok(());
         }
@@ -298,6 +301,7 @@ impl Writer {
         let write_done = clock();
         segment.file.sync_data().map_err(Error::syncing(&segment.path))?;
         let sync_done = clock();
+        *synced = Some((segment.sequence, active.position..active.position + bytes as u64));
         active.position += bytes as u64;
         let (write, sync) = (write_done.saturating_sub(begun), sync_done.saturating_sub(write_done));
         self.observe(&WriteBatch { lane, frames, bytes, write, sync });

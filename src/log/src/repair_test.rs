@@ -1,0 +1,129 @@
+//! Tests of damage that an open log finds and mends, and of a log that has lost its end.
+
+use std::{path::Path, sync::Arc};
+
+use bytes::Bytes;
+use watertable_core::model::id::Position;
+
+use super::{
+    Erasure, Files, Log, MemoryFiles, Options, Patches,
+    crash_test::{encryption, small},
+    log_test::{G, append, ask, indexes, opened, segments},
+};
+
+const COUNT: u64 = 60;
+
+fn filled(disk: &MemoryFiles, options: Options) -> Log {
+    let log = Log::open(Arc::new(disk.clone()), "/log", Options { tail_bytes_max: 0, ..options }).unwrap();
+    for first in (0..COUNT).step_by(2) {
+        append(&log, G, 1, first..first + 2).unwrap();
+    }
+    log
+}
+
+/// Does what a node does, with entries as `append` makes them. Returns whether any segment was damaged.
+fn mend_all(log: &Log) -> bool {
+    let mut was_damaged = false;
+    for sequence in log.segments() {
+        let inspection = log.inspect(sequence);
+        if inspection.damage.is_none() {
+            continue;
+        }
+        was_damaged = true;
+        assert!(log.is_damaged());
+        if inspection.is_last {
+            ask(|done| log.erase(Erasure::End(sequence), done)).unwrap();
+        }
+        let mut patches = Patches::default();
+        for index in inspection.unreadable.into_iter().flat_map(|entries| entries.indexes) {
+            patches.insert(G, Position::new(1, index), Bytes::from(vec![index as u8; 100]));
+        }
+        ask(|done| log.mend(sequence, patches, done)).unwrap();
+        assert!(log.inspect(sequence).damage.is_none());
+    }
+    assert!(!log.is_damaged());
+    was_damaged
+}
+
+/// Where the last byte that is not zero lies in a file.
+fn last_written(disk: &MemoryFiles, path: &Path) -> u64 {
+    let file = disk.open(path).unwrap();
+    let mut bytes = vec![0; file.length().unwrap() as usize];
+    file.read_at(0, &mut bytes).unwrap();
+    bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64
+}
+
+#[test]
+fn after_any_flipped_bit_is_mended_the_log_reads_and_opens_as_before() {
+    let mut mended = 0;
+    for options in [small(), Options { encryption: Some(encryption(1)), ..small() }] {
+        for (is_last, offset) in
+            (0..options.segment_bytes).step_by(29).flat_map(|at| [(false, at), (true, at)])
+        {
+            let disk = MemoryFiles::new();
+            let log = filled(&disk, options.clone());
+            let before = log.read(G, 0, u64::MAX, usize::MAX).unwrap();
+            let files = segments(&disk, "plain");
+            assert!(files.len() > 1);
+            let file = if is_last { files.last().unwrap() } else { &files[0] };
+            if offset > last_written(&disk, file) {
+                continue;
+            }
+            disk.flip(file, offset).unwrap();
+            mended += u32::from(mend_all(&log));
+            assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "{file:?} at {offset}");
+            log.close();
+            let log = Log::open(Arc::new(disk.clone()), "/log", options.clone()).unwrap();
+            assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "{file:?} at {offset}");
+        }
+    }
+    assert!(mended > 100, "{mended}");
+}
+
+#[test]
+fn a_failed_read_makes_its_segment_suspect_and_names_the_group_once_inspected() {
+    let disk = MemoryFiles::new();
+    let log = filled(&disk, small());
+    disk.flip(&segments(&disk, "plain")[0], 1000).unwrap();
+    assert!(log.read(G, 0, u64::MAX, usize::MAX).unwrap_err().is_unreadable());
+    let [sequence] = log.suspect_segments()[..] else { panic!("one segment is suspect") };
+    assert_eq!(log.inspect(sequence).unreadable[0].indexes.clone().count(), 2);
+    assert_eq!(log.damaged_groups(), [G].into());
+    ask(|done| log.mend(sequence, Patches::default(), done)).unwrap_err();
+}
+
+#[test]
+fn a_damaged_last_write_is_remembered_until_the_group_has_it_again() {
+    let disk = MemoryFiles::new();
+    filled(&disk, small()).close();
+    let last = segments(&disk, "plain").pop().unwrap();
+    disk.flip(&last, last_written(&disk, &last)).unwrap();
+
+    let log = opened(&disk);
+    assert_eq!(indexes(&log, G, 0).len() as u64, COUNT - 2);
+    assert!(log.unknown_loss().is_none());
+    append(&log, G, 1, COUNT - 2..COUNT - 1).unwrap();
+    log.close();
+
+    let log = opened(&disk);
+    assert_eq!(log.lost_end(G), Some(Position::new(1, COUNT - 1)));
+    append(&log, G, 1, COUNT - 1..COUNT).unwrap();
+    assert_eq!(log.lost_end(G), None);
+}
+
+#[test]
+fn a_log_that_has_lost_more_than_its_last_write_says_so_at_every_start() {
+    let shorten = |disk: &MemoryFiles, last: &Path| {
+        disk.open(last).unwrap().set_length(last_written(disk, last) - 400).unwrap();
+    };
+    let delete = |disk: &MemoryFiles, last: &Path| disk.remove(last).unwrap();
+    for lose in [&shorten as &dyn Fn(&MemoryFiles, &Path), &delete] {
+        let disk = MemoryFiles::new();
+        filled(&disk, small()).close();
+        assert!(opened(&disk).unknown_loss().is_none());
+        lose(&disk, &segments(&disk, "plain").pop().unwrap());
+        for _ in 0..2 {
+            assert!(opened(&disk).unknown_loss().is_some());
+        }
+    }
+}
