@@ -38,6 +38,7 @@ async fn start(join: Vec<String>) -> Node {
         split_bytes: None,
         shard_rollover: None,
         erase_within: Default::default(),
+        scrub: Default::default(),
         trigger_memory: 128 << 20,
         move_rate: 64 << 20,
         function_endpoint: None,

@@ -219,6 +219,7 @@ impl Machine {
             split_bytes: None,
             shard_rollover: (plan.rollover_ms > 0).then(|| Duration::from_millis(plan.rollover_ms)),
             erase_within: erase_within(plan),
+            scrub: Default::default(),
             // With every other seed, there is room for only a few records, so that deliveries shed and read again.
             trigger_memory: if plan.seed.is_multiple_of(2) { 128 << 20 } else { 64 << 10 },
             move_rate: if plan.move_rate == 0 { u64::MAX } else { plan.move_rate },

@@ -91,9 +91,12 @@ impl From<Error> for Exception {
             Error::ConditionFailed { .. } | Error::Trimmed | Error::LostPosition | Error::IteratorExpired => {
                 Self::invalid(message)
             }
-            Error::Unavailable(_) | Error::DiskFull | Error::Moved | Error::Unknown | Error::Internal => {
-                Self("ServiceException", 500, message)
-            }
+            Error::Unavailable(_)
+            | Error::DiskFull
+            | Error::Moved
+            | Error::Damaged
+            | Error::Unknown
+            | Error::Internal => Self("ServiceException", 500, message),
         }
     }
 }

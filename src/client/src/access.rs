@@ -55,7 +55,7 @@ impl Client {
         self.call(Method::RESTORE_ACCESS_KEYS, Target::Any, &request).await
     }
 
-    /// Makes a token with which nodes may join. Errors: `Invalid` if it would be valid for more than 7 days.
+    /// Makes a token with which nodes may join. Errors: `Invalid` if it would be valid for more than 3650 days.
     pub async fn create_invitation(&self, valid: Duration) -> Result<Invitation, Error> {
         let request = v1::CreateInvitationRequest { valid_ms: millis(valid) };
         self.call(Method::CREATE_INVITATION, Target::Any, &request).await
@@ -64,6 +64,17 @@ impl Client {
     /// Begins to replace the secret and the certificates of the nodes; `cluster_status` shows when that has ended.
     pub async fn rotate_secret(&self) -> Result<(), Error> {
         self.call(Method::ROTATE_SECRET, Target::Any, &()).await
+    }
+
+    /// Has every node begin a scrub now. The response has the number of each node's pass.
+    pub async fn start_scrub(&self) -> Result<v1::StartScrubResponse, Error> {
+        self.call(Method::START_SCRUB, Target::Any, &()).await
+    }
+
+    /// The last scrub of each node, and the one that is under way.
+    pub async fn scrubs(&self) -> Result<Vec<v1::NodeScrubs>, Error> {
+        let answer: v1::GetScrubsResponse = self.call(Method::GET_SCRUBS, Target::Any, &()).await?;
+        Ok(answer.nodes)
     }
 
     /// The latest audit events, newest first.

@@ -147,6 +147,10 @@ methods! {
     CREATE_INVITATION = "Cluster/CreateInvitation", Read;
     /// Begins to replace the secret of the nodes.
     ROTATE_SECRET = "Cluster/RotateSecret", Write;
+    /// Begins a scrub on all nodes.
+    START_SCRUB = "Cluster/StartScrub", Write;
+    /// The scrubs of all nodes.
+    GET_SCRUBS = "Cluster/GetScrubs", Read;
     /// Lists the latest audit events.
     LIST_AUDIT_EVENTS = "Cluster/ListAuditEvents", Read;
     /// Backs up a table.

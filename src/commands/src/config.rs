@@ -43,6 +43,10 @@ pub struct Config {
     pub shard_rollover: String,
     /// How soon the bytes of trimmed or discarded records leave the log's files: a duration.
     pub erase_within: String,
+    /// How often the node verifies its files and compares replicas: a duration, or `never`.
+    pub scrub_every: String,
+    /// How fast such a scrub reads, MiB a second.
+    pub scrub_rate_mib: NonZero<u32>,
     /// The most memory for the records that all triggers of the node deliver, MiB.
     pub trigger_memory_mib: u32,
     /// How long a node may be down before its replicas are rebuilt on others: a duration, or `never`.
@@ -116,6 +120,8 @@ impl Default for Config {
             split_size_mib: const { NonZero::new(2048).expect("it is not 0") },
             shard_rollover: "4h".to_owned(),
             erase_within: "4h".to_owned(),
+            scrub_every: "7d".to_owned(),
+            scrub_rate_mib: const { NonZero::new(4).expect("it is not 0") },
             trigger_memory_mib: 128,
             replace_after: "30m".to_owned(),
             move_rate_mib: const { NonZero::new(64).expect("it is not 0") },

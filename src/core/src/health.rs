@@ -6,14 +6,18 @@
 mod archive;
 mod assess;
 mod audit;
+mod damage;
 mod findings;
 mod rebuild;
 mod report;
+mod scrub;
 mod zones;
 
 pub use assess::assess;
 pub use audit::unrestorable;
 pub use rebuild::can_rebuild;
 pub use report::{
-    ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, ReplicaReport, Severity, ZoneHealth,
+    ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, RepairReport, ReplicaReport,
+    Severity, ZoneHealth,
 };
+pub use scrub::{ScrubPass, ScrubReport, dissenters};

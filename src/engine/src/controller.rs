@@ -23,7 +23,6 @@
 mod actions;
 mod cluster;
 mod credentials;
-mod damage;
 mod disk;
 mod expiry;
 #[cfg(test)]

@@ -60,8 +60,10 @@ mod metrics;
 mod pages;
 mod planning;
 mod reconcile;
+mod repair;
 mod replica;
 mod routing;
+mod scrub;
 mod shards;
 mod stall;
 mod start;
@@ -82,6 +84,7 @@ pub use reconcile::survivor::PartitionRecovery;
 pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;
 pub use routing::request::Vitals;
+pub use scrub::{ScrubSettings, start_everywhere as start_scrub};
 pub use shards::{
     RecordsPage, ShardView,
     subscription::{NextShard, SubscriptionStart},

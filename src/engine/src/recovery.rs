@@ -159,6 +159,7 @@ impl Recovery {
         let identity = Identity { cluster_id: cluster_id.clone(), ..self.identity.clone() };
         identity.save(environment, data).map_err(io_error("the identity cannot be written"))?;
         let io = || io_error("the log cannot be written");
+        watertable_raft::restore_lost_votes(&self.log).await.map_err(io())?;
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
         // Nothing has survived of a partition that this node does not have.
         let mut last_indexes: BTreeMap<GroupId, u64> =
@@ -194,6 +195,11 @@ impl Recovery {
             .map_err(io())?;
         self.machine.apply_all(&self.log).map_err(io_error("the catalog cannot be written"))?;
         self.items.flush()?;
+        // What the log has lost is now as lost as what only the other nodes had.
+        let lost: Vec<GroupId> = self.log.lost_votes().into_iter().map(|(group, _)| group).collect();
+        if !lost.is_empty() {
+            self.log.forget_losses(&lost).map_err(io())?;
+        }
         self.log.close();
         Ok(cluster_id)
     }

@@ -31,6 +31,7 @@ use watertable_wire::rpc::wire::peer::{self, message::Body};
 use super::{
     backlog::Backlogs,
     commits::ReadTracker,
+    damaged::DamagedMembers,
     leadership::Leadership,
     lease::{AckTracker, MonotonicClock, SendStamp},
     log_store::{LogReader, LogStore},
@@ -127,6 +128,7 @@ pub struct Group {
     pub(super) leadership: Leadership,
     acks: AckTracker,
     backlogs: Backlogs,
+    damaged: DamagedMembers,
     rival: Rival,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     offers: watch::Sender<()>,
@@ -176,6 +178,8 @@ fn raft_config(group: GroupId, options: Timing, is_asleep: bool) -> io::Result<C
         purge_batch_size: 1,
         max_payload_entries: 64,
         enable_pre_vote: Some(true),
+        // A follower whose last write is damaged has lost entries that it has acknowledged. What is committed stays so.
+        allow_log_reversion: Some(true),
         // A former leader would campaign as soon as it starts, without a pre-vote and regardless of its fence.
         enable_leader_restore: Some(false),
         enable_elect: false,         // see `run_elections`
@@ -223,6 +227,8 @@ impl Group {
         let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
         let shared_leadership = Arc::<OnceLock<Leadership>>::default();
         let backlogs = Backlogs::default();
+        let damaged = DamagedMembers::default();
+        let fence = config.fence.max(config.log_store.lost_end());
         let rival = Rival::default();
         let network = NetworkFactory {
             throttle: config.throttle,
@@ -231,6 +237,7 @@ impl Group {
             group: config.group,
             acks: acks.clone(),
             backlogs: backlogs.clone(),
+            damaged: damaged.clone(),
             backoff: config.log_store.backoff.clone(),
             rival: rival.clone(),
             offers: offers.clone(),
@@ -254,7 +261,7 @@ impl Group {
             id: config.group,
             leadership: shared_leadership.get_or_init(|| Leadership::new(raft.server_metrics())).clone(),
             raft,
-            fence: config.fence,
+            fence,
             log,
             durable,
             peers: config.peers,
@@ -262,6 +269,7 @@ impl Group {
             transfer_term: Arc::default(),
             acks,
             backlogs,
+            damaged,
             rival,
             offers,
             is_steady,
@@ -463,7 +471,18 @@ impl Group {
             majorities: voters.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect(),
             matched: matched.map(|(node, at)| (NodeId(*node), at.as_ref().map(|at| at.index))).collect(),
             backlogged: self.backlogs.followers().clone(),
+            damaged: self.damaged.lock().clone(),
         }
+    }
+
+    /// Whether this member cannot read some of its items or entries.
+    pub fn is_damaged(&self) -> bool {
+        self.damaged.lock().contains(&self.peers.local_node().node)
+    }
+
+    /// Sets that. Returns whether it has changed.
+    pub fn set_damaged(&self, is_damaged: bool) -> bool {
+        self.damaged.record(self.peers.local_node().node, is_damaged)
     }
 
     /// Whether a replica is receiving a snapshot from this one: the log above the snapshot must be kept.
@@ -657,7 +676,8 @@ impl Group {
             let response = match member.raft.append_entries(request).await {
                 Ok(result) => {
                     let result = Some(protocol::append_result_to_wire(result, bounds));
-                    Body::AppendAnswer(peer::AppendAnswer { result, is_unread, has_backlog })
+                    let is_damaged = member.is_damaged();
+                    Body::AppendAnswer(peer::AppendAnswer { result, is_unread, has_backlog, is_damaged })
                 }
                 Err(error) => refusal(&error),
             };

@@ -31,6 +31,9 @@
 //!   that, so such a member is *fenced* until its log has reached an entry that was committed after it left. Meanwhile it
 //!   stands for no election, and refuses candidates and leaders that lack this entry. None of them could succeed had it
 //!   forgotten nothing.
+//! - *A member may have lost the end of its log*, if its last write is damaged. The log knows how far it was, and the member is
+//!   fenced at that entry. So it votes as it would with the whole log. The leader just sends the entries again.
+//! - *A member that cannot read some of its data should not lead* (`damaged`).
 //! - *Groups share their wake-ups*: they tick at the same moments (`runtime`), and appends wait for those of other groups
 //!   that are ready to run.
 //!
@@ -43,6 +46,7 @@ mod backoff;
 mod calls;
 mod channel;
 mod commits;
+mod damaged;
 mod group;
 mod lazy;
 mod leadership;
@@ -64,10 +68,11 @@ pub use calls::SharedCalls;
 pub use commits::Missed;
 pub use group::{Group, GroupConfig, PendingProposal, ProposeError, Timing};
 pub use leadership::Leadership;
-pub use log_store::LogStore;
+pub use log_store::{LogStore, restore_lost_votes};
 pub use machine::{Children, LogPoint, Payload, StateMachine};
 pub use partition_machine::{
-    PartitionMachine, PartitionState, are_items_ahead, read_flushed_state, read_partition_state,
+    DigestRequest, OnDigest, PartitionMachine, PartitionState, are_items_ahead, read_flushed_state,
+    read_partition_state,
 };
 pub use snapshot::{Header, SnapshotReceiver, SnapshotSender, Spool, next_snapshot_chunk};
 pub use status::{Role, Status};

@@ -8,6 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use openraft::{
@@ -30,6 +31,30 @@ use super::type_config::{
 
 /// Bytes of entries per replication message: well below the limit of an RPC.
 const READ_BYTES: usize = 2 * 1024 * 1024;
+
+/// For how long a read of damaged entries waits for their repair, and the pause between its attempts. To openraft, a failed
+/// read is the end of the group.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+const REPAIR_PAUSE: Duration = Duration::from_millis(100);
+
+/// Saves the votes again that were lost with the end of the log. No group may have started yet. Errors: the disk is full.
+pub async fn restore_lost_votes(log: &Log) -> io::Result<()> {
+    for (group, lost) in log.lost_votes() {
+        let Some(lost) = lost else { continue };
+        let saved = log.state(group).and_then(|state| state.vote);
+        if saved.map(|saved| decode_vote(&saved)).transpose()? < Some(decode_vote(&lost)?) {
+            let log_store = LogStore::new(log.clone(), group);
+            log_store.submit_and_wait(|log, done| log.save_vote(group, lost, done)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether an error says that the log's files could not be read.
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    cause.is_some_and(watertable_log::Error::is_unreadable)
+}
 
 /// One group's part of the log.
 pub struct LogStore {
@@ -68,6 +93,11 @@ impl LogStore {
 
     pub(super) fn reader(&self) -> LogReader {
         self.reader.clone()
+    }
+
+    /// See [`Log::lost_end`].
+    pub fn lost_end(&self) -> Option<Position> {
+        self.reader.log.lost_end(self.reader.group)
     }
 
     /// Whether the log holds nothing of the group, except perhaps a vote.
@@ -175,11 +205,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read(range, usize::MAX)
+        self.read_patiently((range.start_bound().cloned(), range.end_bound().cloned()), usize::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start..end, READ_BYTES)
+        self.read_patiently((Bound::Included(start), Bound::Excluded(end)), READ_BYTES).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -192,6 +222,23 @@ impl LogReader {
     /// The last position in the log.
     pub(super) fn last(&self) -> Option<Position> {
         self.log.state(self.group)?.last
+    }
+
+    /// A failed read makes the node repair its log. This waits for that.
+    async fn read_patiently(
+        &self,
+        range: (Bound<u64>, Bound<u64>),
+        bytes_max: usize,
+    ) -> io::Result<Vec<Entry>> {
+        let mut waited = Duration::ZERO;
+        loop {
+            match self.read(range, bytes_max) {
+                Err(error) if is_unreadable(&error) && waited < REPAIR_TIMEOUT => {}
+                result => return result,
+            }
+            tokio::time::sleep(REPAIR_PAUSE).await;
+            waited += REPAIR_PAUSE;
+        }
     }
 
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {

@@ -29,6 +29,7 @@ use super::{
     backlog::Backlogs,
     backoff::Backoff,
     commits::CommitFilter,
+    damaged::DamagedMembers,
     lazy::{Batcher, Ranking},
     leadership::Leadership,
     lease::AckTracker,
@@ -56,6 +57,7 @@ pub(super) struct NetworkFactory {
     /// Records the followers' acknowledgements, for the lease.
     pub acks: AckTracker,
     pub backlogs: Backlogs,
+    pub damaged: DamagedMembers,
     pub backoff: Backoff,
     pub rival: Rival,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
@@ -75,6 +77,7 @@ pub(super) struct Network {
     target: NodeId,
     acks: AckTracker,
     backlogs: Backlogs,
+    damaged: DamagedMembers,
     backoff: Backoff,
     rival: Rival,
     offers: watch::Sender<()>,
@@ -95,6 +98,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             group,
             acks,
             backlogs,
+            damaged,
             backoff,
             rival,
             offers,
@@ -112,6 +116,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             target,
             acks,
             backlogs,
+            damaged,
             backoff,
             rival,
             offers,
@@ -168,6 +173,7 @@ impl Network {
     ) -> impl Future<Output = RpcResult<AppendResult<TypeConfig>>> + Send + 'static {
         let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
         let (acks, backlogs) = (self.acks.clone(), self.backlogs.clone());
+        let damaged = self.damaged.clone();
         let Batcher { follower, ranking, is_unread } = self.batcher.clone();
         let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
         let bounds = Bounds::of(&request);
@@ -176,6 +182,7 @@ impl Network {
             let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
             is_unread.store(response.is_unread, Ordering::Relaxed);
             backlogs.record(follower, response.has_backlog);
+            damaged.record(follower, response.is_damaged);
             let result = protocol::append_result_from_wire(response.result.ok_or_else(unexpected)?, bounds);
             if !matches!(result, Err(AppendError::HigherVote(_))) {
                 acks.record(term, follower.0, sent);

@@ -23,6 +23,7 @@ use watertable_storage::{Items, ItemsView, aside};
 
 use super::{
     calls::{SharedCalls, read_recent_calls},
+    log_store::is_unreadable,
     machine::{Children, LogPoint, Payload, StateMachine},
     snapshot::{Header, SnapshotSender, Spool},
     type_config::{LoggedMembers, Members},
@@ -71,6 +72,19 @@ struct Persisted {
 }
 
 impl Persisted {
+    /// If the log is known to have lost entries that were applied, treats the items like those of a snapshot: they are ahead of the
+    /// log, and skip these entries when the leader sends them again.
+    fn step_back_to_log(&mut self, group: GroupId, log: &Log) {
+        let last = log.state(group).and_then(|state| state.last);
+        let applied = self.state.applied;
+        let is_explained = applied <= log.lost_end(group) || log.unknown_loss().is_some();
+        if applied > last && is_explained {
+            self.state.items_at = self.state.items_at.max(applied);
+            self.state.applied = last;
+            self.memberships.retain(|(since, _)| *since <= last);
+        }
+    }
+
     fn encode(&self) -> Bytes {
         let Self { state, memberships, readers, .. } = self;
         let (indexing, locks) = (&state.indexing, state.locks);
@@ -101,6 +115,25 @@ struct PersistedRef<'a> {
     locks: u64,
 }
 
+/// A replica's items as of an entry that asks for their digest.
+pub struct DigestRequest {
+    /// The partition.
+    pub group: GroupId,
+    /// The index of the entry.
+    pub index: u64,
+    /// The time of the entry, ms since 1970.
+    pub now_ms: u64,
+    /// Whether an operator waits for the result.
+    pub is_urgent: bool,
+    /// Shows the items as of that entry.
+    pub view: Arc<dyn ItemsView>,
+    /// The partition's stored keys.
+    pub ranges: Vec<partition::Span>,
+}
+
+/// Takes a request for a digest. It must not block.
+pub type OnDigest = Arc<dyn Fn(DigestRequest) + Send + Sync>;
+
 /// The state machine of a partition.
 pub struct PartitionMachine {
     group: GroupId,
@@ -117,6 +150,7 @@ pub struct PartitionMachine {
     /// Where the next snapshot is presented and the log is trimmed. Set by the trimmer.
     floor: Option<Position>,
     observer: Option<partition::Observer>,
+    on_digest: Option<OnDigest>,
 }
 
 impl PartitionMachine {
@@ -130,14 +164,19 @@ impl PartitionMachine {
         log: Log,
     ) -> io::Result<Self> {
         let stored = items.state(group).map_err(io::Error::other)?;
-        let persisted = match stored {
+        let mut persisted = match stored {
             Some(bytes) => Persisted::decode(&bytes)?,
             None => Persisted::default(),
         };
+        persisted.step_back_to_log(group, &log);
         check_log_length(group, &persisted.state, &log)?;
         let published = watch::Sender::new(persisted.state.clone());
         let calls = SharedCalls::default();
-        *calls.lock() = read_recent_calls(&log, group, &persisted.state)?;
+        *calls.lock() = match read_recent_calls(&log, group, &persisted.state) {
+            // The replica is needed, also for the repair of its log. Retries of earlier writes then end as unknown.
+            Err(error) if is_unreadable(&error) => RecentCalls::since(persisted.state.now_ms),
+            calls => calls?,
+        };
         let readers = watch::Sender::new(persisted.readers.clone());
         let machine = Self {
             group,
@@ -152,6 +191,7 @@ impl PartitionMachine {
             writes: Vec::new(),
             floor: None,
             observer: None,
+            on_digest: None,
         };
         machine.set_lane();
         Ok(machine)
@@ -160,6 +200,23 @@ impl PartitionMachine {
     /// Has an observer see the entries that are applied from now on.
     pub fn set_observer(&mut self, observer: Option<partition::Observer>) {
         self.observer = observer;
+    }
+
+    /// Sets who computes the digests that entries ask for.
+    pub fn set_on_digest(&mut self, on_digest: OnDigest) {
+        self.on_digest = Some(on_digest);
+    }
+
+    /// Commits the entries up to the one that was just applied, so that a view shows exactly those.
+    fn request_digest(&mut self, index: u64, is_urgent: bool) -> io::Result<()> {
+        let Some(on_digest) = self.on_digest.clone().filter(|_| !self.persisted.state.is_hollow) else {
+            return Ok(());
+        };
+        self.commit()?;
+        let view = self.items.view().map_err(io::Error::other)?;
+        let now_ms = self.persisted.state.now_ms;
+        on_digest(DigestRequest { group: self.group, index, now_ms, is_urgent, view, ranges: self.ranges() });
+        Ok(())
     }
 
     /// Watches the state of the partition.
@@ -199,7 +256,7 @@ impl PartitionMachine {
 
     /// Whether damaged items that cannot be deleted are in the way: what this replica wrote would stay hidden with them.
     pub fn is_blocked(&self) -> bool {
-        self.items.is_damaged() && self.items.hides(&self.ranges())
+        self.items.repair().has_damaged_files() && self.items.hides(&self.ranges())
     }
 
     /// Replaces this replica's lost items by those of another replica. The log stays and is applied from its floor on.
@@ -329,6 +386,7 @@ impl StateMachine for PartitionMachine {
         match applied.map_err(corrupt)? {
             partition::ApplyOutcome::Items | partition::ApplyOutcome::Progress => {}
             partition::ApplyOutcome::Shards | partition::ApplyOutcome::Trimmed => self.set_lane(),
+            partition::ApplyOutcome::Digest { is_urgent } => self.request_digest(at.index, is_urgent)?,
         }
         Ok(Bytes::new()) // the leader computed the responses when it evaluated the writes
     }

@@ -43,6 +43,8 @@ pub struct Status {
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// The followers that have many committed entries left to apply; leader only.
     pub backlogged: BTreeSet<NodeId>,
+    /// The members that cannot read some of their items or entries. Only a leader knows this of the others.
+    pub damaged: BTreeSet<NodeId>,
 }
 
 impl Status {

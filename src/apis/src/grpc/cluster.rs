@@ -3,7 +3,7 @@
 use tonic::{Request, Response};
 use watertable_core::{
     catalog::{Assignment, AuditEvent},
-    health::{Finding, GroupHealth, Health, Severity},
+    health::{Finding, GroupHealth, Health, ScrubPass, ScrubReport, Severity},
     model::{TableName, id::NodeId},
     planner::{Cause, Obstacle, SplitStep, Step, StepState},
 };
@@ -117,6 +117,20 @@ impl cluster_server::Cluster for Services {
         reply(updated.await)
     }
 
+    async fn start_scrub(&self, request: Request<v1::StartScrubRequest>) -> Reply<v1::StartScrubResponse> {
+        let started = cluster::start_scrub(&caller_of(&request)?).await;
+        reply(started.map(|passes| v1::StartScrubResponse {
+            passes: passes.into_iter().map(|(node, number)| (node.0, number)).collect(),
+        }))
+    }
+
+    async fn get_scrubs(&self, request: Request<v1::GetScrubsRequest>) -> Reply<v1::GetScrubsResponse> {
+        let scrubs = cluster::scrubs(&caller_of(&request)?).await;
+        reply(
+            scrubs.map(|nodes| v1::GetScrubsResponse { nodes: nodes.into_iter().map(scrubs_out).collect() }),
+        )
+    }
+
     async fn recover_partition(
         &self,
         request: Request<v1::RecoverPartitionRequest>,
@@ -219,6 +233,37 @@ fn event_out(event: AuditEvent) -> v1::AuditEvent {
         operation,
         resource,
         outcome: outcome.name().to_owned(),
+    }
+}
+
+fn scrubs_out((node, report): (NodeId, Option<ScrubReport>)) -> v1::NodeScrubs {
+    let answered = report.is_some();
+    let ScrubReport { due_ms, last, running, .. } = report.unwrap_or_default();
+    v1::NodeScrubs {
+        node_id: node.0,
+        answered,
+        due_ms,
+        last: last.map(pass_out),
+        running: running.map(pass_out),
+    }
+}
+
+fn pass_out(pass: ScrubPass) -> v1::ScrubPass {
+    let bad_replicas = pass.bad_replicas.iter();
+    v1::ScrubPass {
+        number: pass.number,
+        began_ms: pass.began_ms,
+        ended_ms: pass.ended_ms,
+        read_bytes: pass.read_bytes,
+        total_bytes: pass.total_bytes,
+        partitions: pass.partitions,
+        finished_partitions: pass.finished_partitions,
+        damaged_files: pass.damaged_files,
+        bad_replicas: bad_replicas
+            .map(|(group, node)| v1::BadReplica { group_id: group.0, node_id: node.0 })
+            .collect(),
+        undecided_groups: pass.undecided.iter().map(|group| group.0).collect(),
+        unchecked_groups: pass.unchecked.iter().map(|group| group.0).collect(),
     }
 }
 

@@ -36,7 +36,9 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::TokenUsed => (Code::FailedPrecondition, "IdempotentParameterMismatchException"),
         Error::Trimmed | Error::LostPosition => (Code::FailedPrecondition, "TrimmedDataAccessException"),
         Error::IteratorExpired => (Code::FailedPrecondition, "ExpiredIteratorException"),
-        Error::Unavailable(_) | Error::DiskFull | Error::Moved => (Code::Unavailable, "ServiceUnavailable"),
+        Error::Unavailable(_) | Error::DiskFull | Error::Moved | Error::Damaged => {
+            (Code::Unavailable, "ServiceUnavailable")
+        }
         Error::Overloaded => (Code::ResourceExhausted, "ThrottlingException"),
         Error::Unknown => (Code::Aborted, "OutcomeUnknown"),
         Error::Internal => (Code::Internal, "InternalServerError"),

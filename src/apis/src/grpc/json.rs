@@ -54,6 +54,7 @@ pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
             "RecoverPartition",
             "CreateInvitation",
             "RotateSecret",
+            "StartScrub",
             "ResetArchive",
         ]
         .contains(&method)

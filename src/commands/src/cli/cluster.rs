@@ -3,6 +3,7 @@
 mod deliveries;
 mod endpoints;
 mod plan;
+mod scrub;
 mod status;
 
 use std::time::Duration;
@@ -34,6 +35,14 @@ pub(super) enum Command {
   watertable cluster plan --wait           after adding nodes
   watertable cluster plan --pause          before a long maintenance")]
     Plan(plan::Arguments),
+    /// Verify the files of all nodes and compare the replicas of all partitions now, and wait for the result.
+    ///
+    /// The nodes repair what they find. They also do this by themselves, slowly: see `serve --scrub-every`. The exit code is 1
+    /// if the scrub has found a fault, or could not check everything.
+    #[command(after_help = "Examples:
+  watertable cluster scrub
+  watertable cluster scrub --last          only show what the last scrub has found")]
+    Scrub(scrub::Arguments),
     /// Show or set whether partitions split and shards roll over by themselves.
     ///
     /// It is on in a new cluster. In one that began with version 0.2 it is off: turn it on once all programs that read
@@ -65,7 +74,7 @@ pub(super) enum Command {
     #[command(after_help = "Example:
   watertable serve --tls self --join 10.0.0.1:8000 --token $(watertable cluster invite)")]
     Invite {
-        /// How long the token is valid, at most 7 days.
+        /// How long the token is valid, at most 3650 days. Only `cluster rotate` revokes it sooner.
         #[arg(long, value_name = "DURATION", value_parser = time::parse_duration, default_value = "15m")]
         valid: Duration,
     },
@@ -89,6 +98,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
     match command {
         Command::Status(arguments) => status::run(&client, global.output, arguments).await,
         Command::Plan(arguments) => plan::run(&client, global.output, arguments).await,
+        Command::Scrub(arguments) => scrub::run(&client, global.output, arguments).await,
         Command::Splits { setting } => {
             if let Some(setting) = setting {
                 client.set_automatic_splits(setting == "on").await?;
@@ -133,7 +143,10 @@ async fn rotate(global: &Global, timeout: Duration) -> Result<(), Error> {
     }
     Ok(match global.output {
         Output::Json => print_json(&json!({ "rotated": true })),
-        Output::Table => print_line("all nodes have the new secret; the old one and all tokens are invalid"),
+        Output::Table => print_line(
+            "all nodes have the new secret; the old one and all tokens are invalid\n\
+             a new node, or a pod on an empty volume, now needs a token of `watertable cluster invite`",
+        ),
     }?)
 }
 

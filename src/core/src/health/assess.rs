@@ -33,6 +33,7 @@ pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
     let is_level = catalog.leaving.is_empty()
         && all.is_subset(&view.alive)
         && view.reports.values().all(|report| !report.is_stalled && report.cut_off.is_empty())
+        && view.reports.values().all(|report| report.repair.stuck_followers.is_empty())
         && groups.iter().all(GroupHealth::is_converged);
     let zones = zones::assess(catalog, view, &groups);
     let findings = findings::of(catalog, view, &groups, &zones);

@@ -36,7 +36,7 @@ pub(crate) fn of(
     findings.extend(of_catalog.first().and_then(|group| describer.of_catalog(group)));
     findings.extend(describer.leader_finding());
     findings.extend(describer.node_findings());
-    findings.extend(describer.damage_findings());
+    findings.extend(super::damage::findings(catalog, view));
     findings.extend(describer.loss_findings());
     findings.extend(describer.stall_findings(groups));
     findings.extend(describer.link_findings());
@@ -47,6 +47,7 @@ pub(crate) fn of(
     findings.extend(describer.security_findings());
     findings.extend(describer.erasure_finding());
     findings.extend(super::archive::findings(catalog, view));
+    findings.extend(super::scrub::findings(view));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
     findings
 }
@@ -217,11 +218,18 @@ impl Describer<'_> {
                 continue;
             }
             if !self.view.alive.contains(&node) {
-                let advice = if self.catalog.replicas_on(node) == 0 && self.catalog.nodes.len() > REPLICAS {
+                let successor = self.catalog.successor_of(node, |other| self.view.alive.contains(&other));
+                let has_majority = self.view.alive.len() > self.catalog.nodes.len() / 2;
+                let advice = if let Some(successor) = successor.filter(|_| has_majority) {
+                    format!(
+                        "Node {successor} has its address and takes over, and then node {node} is removed. Stop no other \
+                         node until then: `watertable cluster plan` shows what is left."
+                    )
+                } else if self.catalog.replicas_on(node) == 0 && self.catalog.nodes.len() > REPLICAS {
                     format!(
                         "It holds no replicas. Start it again, or run `watertable cluster remove {node}`."
                     )
-                } else if self.view.alive.len() <= self.catalog.nodes.len() / 2 {
+                } else if !has_majority {
                     // Without a majority, no node can join or be removed.
                     "Start it again on its data directory. If that directory is lost, see \"When a majority is lost\" in \
                      docs/recovery.md."
@@ -259,18 +267,6 @@ impl Describer<'_> {
             }
         }
         findings
-    }
-
-    /// A node with a damaged item store stops by itself, unless it has the last items of a partition.
-    fn damage_findings(&self) -> Vec<Finding> {
-        let advice = "Start the other nodes, if there are any. Otherwise check the disk, and move to a new node: restore \
-                      the damaged tables from a backup, and export the others.";
-        let describe = |(node, _): (&NodeId, _)| {
-            let text =
-                format!("The item store of {} is damaged: some items may be unreadable.", self.name(*node));
-            finding(Severity::Critical, text, advice)
-        };
-        self.view.reports.iter().filter(|(_, report)| report.is_damaged).map(describe).collect()
     }
 
     /// Nodes whose replicas wait for their items.
@@ -417,8 +413,7 @@ impl Describer<'_> {
     }
 
     fn name(&self, node: NodeId) -> String {
-        let address = self.catalog.nodes.get(&node).map(|node| format!(" ({})", node.address));
-        format!("node {node}{}", address.unwrap_or_default())
+        node_name(self.catalog, node)
     }
 
     /// A finding about groups that have too few voters alive.
@@ -474,6 +469,12 @@ impl Describer<'_> {
         let noun = if names.len() == 1 { "table" } else { "tables" };
         (!names.is_empty()).then(|| format!("{noun} {}", listed(names)))
     }
+}
+
+/// A node's id and address.
+pub(super) fn node_name(catalog: &Catalog, node: NodeId) -> String {
+    let address = catalog.nodes.get(&node).map(|node| format!(" ({})", node.address));
+    format!("node {node}{}", address.unwrap_or_default())
 }
 
 fn are(count: usize, whose: &str) -> String {

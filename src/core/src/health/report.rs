@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::ScrubReport;
 use crate::model::id::{GroupId, NodeId};
 
 /// What a node reports about itself.
@@ -35,11 +36,33 @@ pub struct NodeReport {
     /// For how long trimmed records have been due to be erased from its log, seconds.
     #[serde(default)]
     pub erasure_backlog_seconds: u64,
+    /// How it fares with repairs.
+    #[serde(default)]
+    pub repair: RepairReport,
+    /// Its scrubs.
+    #[serde(default)]
+    pub scrub: ScrubReport,
+    /// When its certificate for clients expires, ms since 1970.
+    #[serde(default)]
+    pub certificate_expires_ms: Option<u64>,
     /// How it fares with the archive.
     #[serde(default)]
     pub archive: ArchiveReport,
     /// Its replicas, the catalog's among them.
     pub replicas: BTreeMap<GroupId, ReplicaReport>,
+}
+
+/// What a node reports about repairs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairReport {
+    /// Whether a repair of its item store, if one is needed, is making progress.
+    pub is_repairing_items: bool,
+    /// Whether it has found damage in its log.
+    pub is_log_damaged: bool,
+    /// Whether the repair of its log has failed again and again.
+    pub is_log_repair_stuck: bool,
+    /// The followers of its groups that are behind, and have long received nothing.
+    pub stuck_followers: BTreeSet<(GroupId, NodeId)>,
 }
 
 /// What a node reports about the archive.

@@ -34,6 +34,8 @@ pub const TIMELINES: u8 = 17;
 pub const SEQUENTIAL_ACKNOWLEDGEMENTS: u8 = 17;
 /// The first format in which the catalog learns where each stream's records ended in a partition that was split.
 pub const SHARD_ENDS: u8 = 17;
+/// Item stores may have holes, and replicas compare digests of their items.
+pub const REPAIRS: u8 = 17;
 /// The first format with compressed log entries.
 pub const COMPRESSION: u8 = 16;
 /// The first format in which the archive keeps bases less than a day apart, if its period is short.

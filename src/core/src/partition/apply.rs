@@ -130,6 +130,11 @@ pub enum ApplyOutcome {
     Trimmed,
     /// The checkpoints of readers changed.
     Progress,
+    /// Nothing changed, but a digest of the items is requested: see [`Control::Digest`].
+    Digest {
+        /// Whether an operator waits for the result.
+        is_urgent: bool,
+    },
 }
 
 impl State {
@@ -399,6 +404,7 @@ impl State {
                 ApplyOutcome::Shards
             }
             Control::Stamp { .. } | Control::Due(_) | Control::KnownCheckpoints { .. } => ApplyOutcome::Items,
+            Control::Digest { is_urgent } => ApplyOutcome::Digest { is_urgent },
             Control::DeleteTable { cluster_id } => {
                 self.deleted_in = Some(cluster_id);
                 ApplyOutcome::Items

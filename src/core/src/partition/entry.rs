@@ -183,6 +183,11 @@ pub enum Control {
         /// The checkpoints.
         known: Vec<(ReaderId, Checkpoint)>,
     },
+    /// Has every replica compute a digest of its items as of this entry. It changes nothing. Since format 17.
+    Digest {
+        /// Whether an operator waits for the result.
+        is_urgent: bool,
+    },
 }
 
 impl Control {

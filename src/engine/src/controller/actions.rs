@@ -71,6 +71,8 @@ pub(super) enum TransferReason {
     DiskStalled,
     /// This node does not reach a member that the other one reaches.
     LinkCut,
+    /// This node cannot read some of the group's data, and the other one can.
+    Damaged,
     /// The other node is the preferred leader.
     Rebalance,
 }
@@ -156,6 +158,14 @@ impl GroupTracker {
             self.leader_since = now;
             return Some(Action::TransferLeader { to, reason });
         }
+        if status.damaged.contains(&me)
+            && leader_for > HANDOVER_DELAY
+            && !view.is_transferring
+            && let Some(to) = others().find(|other| view.may_take_over(*other))
+        {
+            self.leader_since = now;
+            return Some(Action::TransferLeader { to, reason: TransferReason::Damaged });
+        }
         if status.is_joint()
             || status.voters != wanted
             || status.matched.keys().any(|it| !wanted.contains(it))
@@ -178,6 +188,7 @@ impl GroupTracker {
             && view.impairments.can_lead(to, status)
             && matched(to) >= view.published_index
             && !status.backlogged.contains(&to)
+            && !status.damaged.contains(&to)
         {
             self.leader_since = now;
             self.failed_rebalances = REBALANCE_DOUBLINGS_MAX.min(self.failed_rebalances + 1);
@@ -201,6 +212,14 @@ impl GroupTracker {
 }
 
 impl GroupView<'_> {
+    /// Whether a voter could lead now, and could read all its data.
+    fn may_take_over(&self, other: NodeId) -> bool {
+        let is_well =
+            (self.is_alive)(other) && !(self.is_full)(other) && self.impairments.can_lead(other, self.status);
+        // Under load, an entry is always on its way.
+        is_well && self.status.is_caught_up(other, 1) && !self.status.damaged.contains(&other)
+    }
+
     /// Whether this member leads a group in which full disks leave no majority that accepts entries.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.status.role == Role::Leader
@@ -255,6 +274,18 @@ mod tests {
         let mut check = |tenth| tracker.next_action(&view, start + Duration::from_millis(100 * tenth));
         let actions = (0..600).filter_map(|tenth| Some((check(tenth)?, tenth)));
         actions.min_by_key(|(action, tenth)| (*action == Action::Sleep, *tenth))
+    }
+
+    #[test]
+    fn a_damaged_leader_hands_over_to_an_intact_replica_and_gets_no_leadership_back() {
+        let action = |damaged: &[u64], replicas: &[u64]| {
+            let status = Status { damaged: nodes(damaged), ..caught_up() };
+            first_action(&status, replicas, &[], &[], |_| {}).map(|(action, _)| action)
+        };
+        let handover = Action::TransferLeader { to: NodeId(3), reason: TransferReason::Damaged };
+        assert_eq!(action(&[1, 2], &[1, 2, 3]), Some(handover));
+        assert_eq!(action(&[1, 2, 3], &[1, 2, 3]), Some(Action::Sleep));
+        assert_eq!(action(&[2], &[2, 1, 3]), Some(Action::Sleep));
     }
 
     fn caught_up() -> Status {

@@ -1,11 +1,10 @@
-//! Checks whether the disk has free space and the items are intact, and reclaims the space of deleted data. This task never
+//! Checks whether the disk has free space and takes writes, and reclaims the space of deleted data. This task never
 //! waits for a group: a group may itself wait for this node to accept entries, which the node does only after this task has
 //! found free space.
 
 use tokio::{sync::oneshot, time::Duration};
 use watertable_storage::{Reclaimed, Trouble};
 
-use super::damage;
 use crate::node::Node;
 
 /// Pause between two checks for garbage in the item store, and between two steps of reclaiming it.
@@ -16,13 +15,7 @@ const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(super) async fn run(node: Node, interval: Duration) {
-    futures::future::join4(
-        check(&node, interval),
-        damage::run(&node, interval),
-        reclaim_items(&node),
-        compact_log(&node),
-    )
-    .await;
+    futures::future::join3(check(&node, interval), reclaim_items(&node), compact_log(&node)).await;
 }
 
 async fn check(node: &Node, interval: Duration) {
@@ -38,7 +31,7 @@ async fn check(node: &Node, interval: Duration) {
         node.log().reserve(if is_starved { u64::MAX } else { node.items().reserve_bytes() });
         if let Some(Trouble::Failed(reason)) = trouble
             && !has_failed
-            && !node.items().is_damaged()
+            && !node.items().repair().has_damaged_files()
         {
             has_failed = true;
             node.fail(format!("{reason}: check the disk, and start the node again"));

@@ -27,5 +27,6 @@ pub(crate) fn leader(voters: &[u64], last_index: u64, matched: &[(u64, Option<u6
         majorities: vec![nodes(voters)],
         matched: matched.iter().map(|(node, at)| (NodeId(*node), *at)).collect(),
         backlogged: BTreeSet::new(),
+        damaged: BTreeSet::new(),
     }
 }

@@ -159,11 +159,12 @@ impl GroupController {
             .count()
     }
 
-    /// Whether a replica leads although the preferred leader is alive, or this node is impaired.
+    /// Whether a replica leads although the preferred leader is alive, or this node is impaired, or the replica is damaged.
     fn is_misplaced(&self, node: &Node, replica: &Replica) -> bool {
         let preferred = || self.catalog.partitions.get(&replica.group.id())?.replicas.first().copied();
         let is_better = |preferred| preferred != node.id() && self.alive.contains(&preferred);
-        replica.is_serving() && (node.is_impaired() || preferred().is_some_and(is_better))
+        replica.is_serving()
+            && (node.is_impaired() || replica.group.is_damaged() || preferred().is_some_and(is_better))
     }
 
     /// Decides and executes a group's next action.

@@ -82,8 +82,9 @@ rules! {
     "watertable", Resources, audited: false => Consume, GetConsumer, ListConsumers;
     "watertable", Resources, audited: true => RewindConsumer as Consume, DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
-        GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
-    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition, ResetArchive;
+        GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus,
+        GetScrubs as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;
+    "watertable", Cluster, audited: true => RemoveNode, Join, UpdatePlanner, RecoverPartition, StartScrub, ResetArchive;
     "watertable", Access, audited: false => ListAccessKeys, ListAuditEvents;
     "watertable", Access, audited: true =>
         CreateAccessKey, UpdateAccessKey, RotateAccessKey, DeleteAccessKey, RestoreAccessKeys, CreateInvitation, RotateSecret;

@@ -14,6 +14,7 @@ use watertable_core::{
     tree::CollectTree,
 };
 use watertable_log as log;
+use watertable_net::tls::Tls;
 use watertable_raft::{Group, PartitionState, Status};
 use watertable_storage::aside;
 use watertable_wire::rpc::is_one_machine;
@@ -21,6 +22,7 @@ use watertable_wire::rpc::is_one_machine;
 use super::{
     Error, Node, Role,
     handle::{Inventory, NodeView, ReplicaView},
+    repair,
     replica::handle::Replica,
     routing::{
         broadcast::NodeRequest,
@@ -248,9 +250,20 @@ impl Node {
         plain("storage_items_bytes", "Disk taken by the items.", self.shared.items.size_bytes());
         plain(
             "storage_damaged",
-            "1 once damage was found in the item store.",
+            "1 from when damage is found in the item store until it is repaired.",
             u64::from(self.shared.items.is_damaged()),
         );
+        let help = "1 from when damage is found in the log until it is repaired.";
+        plain("log_damaged", help, u64::from(self.log().is_damaged()));
+        let help = "Groups whose last entries this node has lost, and has not received again yet.";
+        let lost =
+            self.log().lost_votes().into_iter().filter(|(group, _)| self.log().lost_end(*group).is_some());
+        plain("log_lost_ends", help, lost.count() as u64);
+        if let Some(expires_ms) = self.tls().and_then(Tls::certificate_expires_ms) {
+            let help = "When the certificate for clients expires.";
+            plain("tls_certificate_expiry_timestamp_seconds", help, expires_ms / 1000);
+        }
+        self.shared.scrubs.render_metrics(&mut out);
         let help =
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.";
         duration_gauge(&mut out, "clock_jump", help, &unlabelled(self.shared.clock.jump_ms().unsigned_abs()));
@@ -319,6 +332,9 @@ impl NodeRequest for GetCondition {
             foreign_joins: node.shared.foreign_joins.addresses(),
             is_encrypted: node.is_encrypted(),
             erasure_backlog_seconds: node.log().erasure_backlog().as_secs(),
+            repair: repair::report(node),
+            scrub: node.shared.scrubs.report(),
+            certificate_expires_ms: node.tls().and_then(Tls::certificate_expires_ms),
             archive: node.archive_report(),
             replicas,
         }

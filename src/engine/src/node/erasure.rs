@@ -98,6 +98,7 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
         | Control::Due(_)
         | Control::KnownCheckpoints { .. } => true,
         Control::OpenShard { .. }
+        | Control::Digest { .. }
         | Control::CloseShard { .. }
         | Control::Trim { .. }
         | Control::Indexes(_)

@@ -7,7 +7,11 @@ use watertable_core::{
     partition::{self, CancelReason},
     stream,
 };
+use watertable_log as log;
 use watertable_raft as raft;
+use watertable_storage as storage;
+
+const DAMAGED: &str = "the replica's data on the disk are damaged: see `watertable cluster status`";
 
 /// Why a request failed. The five kinds differ in what the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -87,6 +91,10 @@ pub enum Error {
     /// *Unavailable*: the partition was split, and the request is for keys that it does not have. Since format 10.
     #[error("unavailable: the partition has been split")]
     Moved,
+    /// *Unavailable*: this replica cannot read its items or its log, but another one may. A request that is routed tries the
+    /// others, and ends with `Unavailable`. Since format 17.
+    #[error("unavailable: {DAMAGED}")]
+    Damaged,
     /// *Unknown*: it may have happened, or may happen still.
     #[error("unknown: the write may have happened or may still happen")]
     Unknown,
@@ -123,8 +131,27 @@ impl Error {
         Self::Internal
     }
 
-    pub(super) fn unreadable_items(error: impl std::fmt::Display) -> Self {
-        Self::internal("could not read items", &error)
+    /// A read of the item store has failed.
+    pub(super) fn unreadable_items(error: impl ItemsError) -> Self {
+        match error.into_cause() {
+            // The store logs its damage once, and every retry would log it again.
+            partition::Error::View(storage::Error::Corrupt { .. }) => Self::Damaged,
+            partition::Error::View(error) => {
+                tracing::error!(error = &error as &dyn std::error::Error, "could not read items");
+                Self::Damaged
+            }
+            error => Self::internal("could not read items", &error),
+        }
+    }
+
+    /// A read of the log has failed. The repair logs the damage.
+    pub(super) fn unreadable_log(error: log::Error) -> Self {
+        if error.is_unreadable() { Self::Damaged } else { Self::internal("could not read the log", &error) }
+    }
+
+    /// Turns `Damaged` into `Unavailable`, which is retried, and which all versions know.
+    pub(super) fn or_unavailable(self) -> Self {
+        if self == Self::Damaged { Self::unavailable(DAMAGED) } else { self }
     }
 
     /// The request did not happen, for this reason.
@@ -145,6 +172,23 @@ impl Error {
     /// There is no such table, with DynamoDB's message for item operations.
     pub fn no_table() -> Self {
         Self::NotFound("Requested resource not found".to_owned())
+    }
+}
+
+/// The error of a read of the item store, or of a computation that reads it.
+pub(super) trait ItemsError {
+    fn into_cause(self) -> partition::Error<storage::Error>;
+}
+
+impl ItemsError for storage::Error {
+    fn into_cause(self) -> partition::Error<storage::Error> {
+        partition::Error::View(self)
+    }
+}
+
+impl ItemsError for partition::Error<storage::Error> {
+    fn into_cause(self) -> Self {
+        self
     }
 }
 

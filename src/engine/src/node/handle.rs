@@ -36,8 +36,10 @@ use super::{
     join_check::ForeignJoins,
     planning::Planning,
     reconcile::LostReplicas,
+    repair::Repairs,
     replica::{handle::Replica, reporter::Reporter, rest::RestingReplicas},
     routing::{leaders::LeaderHints, transactions::RecentTokens, turns::TurnGranter},
+    scrub::Scrubs,
     shards::entry_cache::EntryCache,
     shards::{
         follow::{IndexFeeds, ServedReaders},
@@ -99,6 +101,8 @@ pub(super) struct Shared {
     pub unlisted_rollovers: UnlistedRollovers,
     pub foreign_joins: ForeignJoins,
     pub lost: LostReplicas,
+    pub repairs: Repairs,
+    pub scrubs: Scrubs,
     /// See [`Node::is_impaired`].
     pub is_impaired: AtomicBool,
     /// See [`Node::ensure_not_frozen`].

@@ -52,6 +52,8 @@ pub(crate) struct Metrics {
     trigger_records: AtomicU64,
     trigger_records_discarded: AtomicU64,
     consumer_records: AtomicU64,
+    log_repairs: AtomicU64,
+    storage_repairs: AtomicU64,
 }
 
 fn add(counter: &AtomicU64, count: usize) {
@@ -139,6 +141,14 @@ impl Metrics {
         add(&self.trigger_records_discarded, records);
     }
 
+    pub(super) fn record_log_repair(&self) {
+        add(&self.log_repairs, 1);
+    }
+
+    pub(super) fn record_storage_repair(&self) {
+        add(&self.storage_repairs, 1);
+    }
+
     pub(super) fn vitals(&self) -> Vitals {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Vitals {
@@ -176,6 +186,12 @@ impl Metrics {
             ("trigger_records_total", "Records of calls that succeeded whole.", &self.trigger_records),
             ("trigger_records_discarded_total", "Records given up.", &self.trigger_records_discarded),
             ("consumer_records_total", "Records sent to members of consumers.", &self.consumer_records),
+            ("log_repairs_total", "Damaged segments of the log that were repaired.", &self.log_repairs),
+            (
+                "storage_repairs_total",
+                "Times that damaged files of items were replaced.",
+                &self.storage_repairs,
+            ),
         ] {
             counter(out, name, help, &unlabelled(count.load(Ordering::Relaxed)));
         }

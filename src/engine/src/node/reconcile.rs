@@ -29,7 +29,7 @@ use watertable_core::{
 use watertable_raft::Timing;
 
 pub(super) use self::lost::LostReplicas;
-use self::removal::Removal;
+use self::{launch::Launch, removal::Removal};
 use super::{Node, Replica, replica::rest};
 
 /// Delay before retrying to start or remove a replica.
@@ -113,7 +113,8 @@ impl Reconciler {
         let previous = self.adopt(catalog.clone(), is_synced);
         let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
         self.awaited_seals.clear(); // they are pending
-        node.shared.lost.retain(|group| self.pending.contains(&group)); // a replica that waits is pending
+        // A replica that waits for its items is pending, or is being rebuilt.
+        node.shared.lost.retain(|group| self.pending.contains(&group) || self.busy.contains(&group));
         // By rising id, so a parent comes before its children.
         let mut groups = std::mem::take(&mut self.pending);
         while let Some(group) = groups.pop_first() {
@@ -153,7 +154,8 @@ impl Reconciler {
                 }
             }
             // Only by a catalog that is up to date: by an older one, a group that has recovered would lose its new members.
-            if is_synced && partition.placement.is_recovering && partition.replicas == [node.id()] {
+            let is_survivor = partition.placement.is_recovering && partition.replicas == [node.id()];
+            if is_synced && is_survivor && !self.busy.contains(&group) {
                 self.recover(partition).await?;
             }
             let owner =
@@ -202,7 +204,12 @@ impl Reconciler {
     /// Returns `false` if that must be tried again.
     async fn start(&mut self, partition: &Partition) -> Result<bool, String> {
         let started = launch::start_replica(&self.node, &self.catalog, partition, self.timing).await;
-        started.map_err(|error| does_not_start(partition.group, &error))
+        let launch = started.map_err(|error| does_not_start(partition.group, &error))?;
+        if let Launch::NeedsItems = launch {
+            // That may take hours, and the node's other replicas must not wait for it.
+            self.add_job([partition.group].into(), launch::rebuild(self.node.clone(), partition.group));
+        }
+        Ok(matches!(launch, Launch::Started))
     }
 
     /// Whether a replica that has no items yet must wait, because those in its range still belong to an ancestor,

@@ -666,6 +666,7 @@ fn frees_space(control: &Control) -> bool {
         | Control::Indexes(_)
         | Control::BackfillExpiry { .. }
         | Control::Due(_)
+        | Control::Digest { .. }
         | Control::KnownCheckpoints { .. } => false,
         Control::Split { .. } | Control::Recount(_) | Control::Rollover | Control::Stamp { .. } => false,
     }

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 use watertable_core::{
-    catalog::{Catalog, Command, LeaderReport},
+    catalog::{Catalog, Command, LeaderReport, REPLICAS},
     expression,
     model::id::{GroupId, NodeId},
 };
@@ -40,12 +40,13 @@ use super::{
     handle::Shared,
     identity::{self, LocalCatalog, StartupSecrets},
     planning::Planning,
-    reconcile,
+    reconcile, repair,
     replica::{
         handle::Replica,
         reporter::{self, Reporter},
     },
-    shards::{offload, trimmer},
+    scrub::{self, ScrubSettings, Scrubs},
+    shards::{copy::remove_spools, offload, trimmer},
 };
 
 /// The settings of a node.
@@ -75,6 +76,8 @@ pub struct Settings {
     pub trigger_memory: usize,
     /// The most that it copies for moves, bytes a second.
     pub move_rate: u64,
+    /// How it looks for damage.
+    pub scrub: ScrubSettings,
     /// Its archive.
     pub archive: ArchiveSettings,
     /// The endpoint for functions without an address of their own.
@@ -112,7 +115,13 @@ pub enum StartError {
     DataKey(#[from] DataKeyError),
     /// The log does not open.
     #[error(transparent)]
-    Log(#[from] log::Error),
+    Log(log::Error),
+    /// The log is damaged where a start needs it.
+    #[error(
+        "{0}. Do not start this node on it: check the disk, set the whole data directory aside (never the log alone), and join \
+         the cluster as a new node. If there is no other node, see \"Corruption\" in docs/recovery.md"
+    )]
+    DamagedLog(log::Error),
     /// The stores do not open.
     #[error(transparent)]
     Storage(#[from] storage::Error),
@@ -130,6 +139,12 @@ pub enum StartError {
         /// Why it failed.
         source: io::Error,
     },
+}
+
+impl From<log::Error> for StartError {
+    fn from(error: log::Error) -> Self {
+        if matches!(error, log::Error::Corrupt { .. }) { Self::DamagedLog(error) } else { Self::Log(error) }
+    }
 }
 
 impl StartError {
@@ -184,12 +199,18 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let clock = Clock::new(&environment, &data);
     let environment = clock.told_to(environment);
     let log = open_log(&settings, &environment, &metrics)?;
+    if let Some(loss) = log.unknown_loss() {
+        return Err(loss.into());
+    }
+    // Before the stores open: on a full disk, they may need this space.
+    remove_spools(&*environment.files, &data).map_err(io_error("unfinished snapshots cannot be deleted"))?;
     let (listening, address) = listen(&settings, &environment).await?;
     let identity = identity::load_or_create(&settings, &environment, &address).await?;
     let stores = open_stores(&settings, &environment)?;
 
     let (machine, catalog) = CatalogMachine::open(stores.catalog).map_err(unreadable_catalog)?;
     let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
+    raft::restore_lost_votes(&log).await.map_err(io_error("the log cannot be written"))?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
     secrets.save_before_start(&environment, &data)?;
@@ -240,6 +261,8 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         is_impaired: Default::default(),
         is_frozen: Default::default(),
         lost: Default::default(),
+        repairs: Default::default(),
+        scrubs: Scrubs::new(settings.scrub, settings.move_rate),
         conditions: Default::default(),
         readiness: Default::default(),
     };
@@ -268,6 +291,7 @@ fn check_data_directory(
     check_logs_exist(log, items, &stored)?;
     let expected = machine.with_log_applied(log).map_err(unreadable_catalog)?;
     check_format(&expected, settings.format)?;
+    check_lost_ends(log, &expected)?;
     check_partition_states(items)?;
     Ok(LocalCatalog {
         is_of_0_1: machine.is_of_version_0_1(log).map_err(unreadable_catalog)?,
@@ -418,6 +442,23 @@ fn check_logs_exist(log: &Log, items: &dyn storage::Items, catalog: &Catalog) ->
     }
 }
 
+/// Refuses a log that has lost entries which no majority of other replicas can send again.
+fn check_lost_ends(log: &Log, catalog: &Catalog) -> Result<(), StartError> {
+    for (group, _) in log.lost_votes() {
+        let replicas =
+            catalog.partitions.get(&group).map_or(catalog.nodes.len(), |partition| partition.holders().len());
+        if let Some(end) = log.lost_end(group).filter(|_| replicas < REPLICAS) {
+            return Err(StartError::Incompatible(format!(
+                "the last write to the log is damaged or missing, with entries of group {group} up to index {}. They may have \
+                 been acknowledged, and there are too few other replicas to get them from. To go on without them, run \
+                 `watertable recover`: see \"Corruption\" in docs/recovery.md",
+                end.index
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses states of partitions that do not decode. Their replicas would find that out, too, but only after the catalog has
 /// been stored in a format that the previous version may not read.
 fn check_partition_states(items: &dyn storage::Items) -> Result<(), StartError> {
@@ -459,6 +500,8 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     let (log, environment) = (node.log().clone(), node.environment().clone());
     tasks.spawn("eraser", erasure::eraser::run(log, environment, node.shared.erase_within));
     tasks.spawn("offload", offload::run(node.clone()));
+    repair::start(node, settings.timing.heartbeat * 5 / 2);
+    scrub::start(node);
     let expelled = node.clone();
     tasks.spawn("expelled", async move {
         expelled.shared.tasks.fail(expelled.shared.peers.wait_until_expelled().await);
@@ -490,13 +533,13 @@ async fn catch_up_catalog(node: Node) {
     }
 }
 
-/// Reports this node's address and the newest format it knows to the catalog, if they have changed.
+/// Reports this node's address, its zone and the newest format it knows to the catalog, if they have changed.
 async fn announce(node: Node, zone: String, format: u8) {
     let mut catalog: watch::Receiver<Arc<Catalog>> = node.shared.catalog.clone();
     loop {
         let (me, known) = (node.id(), catalog.borrow_and_update().clone());
         let command = match known.nodes.get(&me) {
-            Some(member) if member.address != node.address() => {
+            Some(member) if member.address != node.address() || member.zone != zone => {
                 Command::Move { node: me, address: node.address().to_owned(), zone: zone.clone() }
             }
             Some(_) if known.formats.get(&me) != Some(&format) => Command::SetNodeFormat { node: me, format },

@@ -21,7 +21,9 @@ const ID_LEN: usize = 18;
 const SECRET_LEN: usize = 40;
 /// Longest name of a key. Source: IAM User Guide, "IAM name requirements", of users.
 const NAME_LEN_MAX: usize = 64;
-const INVITATION_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
+/// Ten years. Where nodes start unattended, a token takes the place of the cluster's secret after a rotation. It is worth no
+/// more than that secret, and the next rotation revokes it.
+const INVITATION_MS_MAX: u64 = 3650 * 24 * 60 * 60 * 1000;
 
 /// Random letters and digits, 5 bits each.
 fn random_text(caller: &Guarded, len: usize) -> String {
@@ -186,7 +188,7 @@ pub async fn restore_keys(caller: &Guarded, from: &str) -> Result<RestoredKeys, 
 /// Makes an invitation; returns it and when it expires, ms since 1970.
 pub fn invite(caller: &Guarded, valid_ms: u64) -> Result<(Invitation, u64), Error> {
     if !(1..=INVITATION_MS_MAX).contains(&valid_ms) {
-        return Err(invalid(format!("an invitation is valid for 1 ms to 7 days, not {valid_ms} ms")));
+        return Err(invalid(format!("an invitation is valid for 1 ms to 3650 days, not {valid_ms} ms")));
     }
     if caller.node().tls().is_none() {
         return Err(invalid("invitations need TLS: without it, nodes join with --cluster-secret"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use watertable_core::{
     catalog::{Command, SplitCommand},
-    health::Health,
+    health::{Health, ScrubReport},
     model::{
         TableName, format,
         id::{GroupId, NodeId},
@@ -83,6 +83,20 @@ pub async fn set_automatic_splits(caller: &Guarded, is_on: bool) -> Result<(), E
     caller.set_audit_resource(format!("splits/{}", if is_on { "on" } else { "off" }));
     caller.node().require_format(format::SPLITS, "splits")?;
     caller.node().command(Command::Split(SplitCommand::SetAutomatic(is_on))).await.map(drop)
+}
+
+/// Has every node begin a scrub. Returns the nodes that have, each with the number of its pass.
+pub async fn start_scrub(caller: &Guarded) -> Result<Vec<(NodeId, u64)>, Error> {
+    caller.node().ensure_joined()?;
+    crate::node::start_scrub(caller.node()).await
+}
+
+/// All nodes, each with its scrubs if it has responded.
+pub async fn scrubs(caller: &Guarded) -> Result<Vec<(NodeId, Option<ScrubReport>)>, Error> {
+    caller.node().ensure_joined()?;
+    let mut reports = caller.node().fresh_reports().await;
+    let catalog = caller.node().catalog();
+    Ok(catalog.nodes.keys().map(|node| (*node, reports.remove(node).map(|report| report.scrub))).collect())
 }
 
 /// Says what the recovery of a partition would keep, with the name of its table. Begins it if `is_confirmed`.

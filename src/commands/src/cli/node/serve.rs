@@ -16,7 +16,9 @@ use watertable_core::{
     catalog::{AccessKey, Command, REPLICAS_PER_NODE_MAX, SecretText},
     model::format,
 };
-use watertable_engine::node::{ArchiveKeys, ArchiveSettings, EraseWithin, Node, Settings, StartError};
+use watertable_engine::node::{
+    ArchiveKeys, ArchiveSettings, EraseWithin, Node, ScrubSettings, Settings, StartError,
+};
 use watertable_net::{
     http_client::DeniedAddresses,
     tls::{Certificate, CertificateSource, Invitation},
@@ -120,6 +122,12 @@ pub(crate) struct Arguments {
     /// How soon the bytes of trimmed or discarded records leave the log's files; 10s or more [default: 4h].
     #[arg(long, value_name = "DURATION")]
     erase_within: Option<String>,
+    /// How often this node verifies its files and compares replicas, or `never` [default: 7d].
+    #[arg(long, value_name = "DURATION")]
+    scrub_every: Option<String>,
+    /// How fast such a scrub reads, MiB a second [default: 4].
+    #[arg(long, value_name = "MIB")]
+    scrub_rate_mib: Option<std::num::NonZero<u32>>,
     /// The most memory for the records that all triggers of this node deliver, MiB; 32 or more [default: 128].
     #[arg(long, value_name = "MIB")]
     trigger_memory_mib: Option<u32>,
@@ -220,6 +228,8 @@ impl Arguments {
         config.shard_rollover = self.shard_rollover.unwrap_or(config.shard_rollover);
         config.trigger_memory_mib = self.trigger_memory_mib.unwrap_or(config.trigger_memory_mib);
         config.erase_within = self.erase_within.unwrap_or(config.erase_within);
+        config.scrub_every = self.scrub_every.unwrap_or(config.scrub_every);
+        config.scrub_rate_mib = self.scrub_rate_mib.unwrap_or(config.scrub_rate_mib);
         config.replace_after = self.replace_after.unwrap_or(config.replace_after);
         config.move_rate_mib = self.move_rate_mib.unwrap_or(config.move_rate_mib);
         config.cache_mib = self.cache_mib.map(|mib| mib.get().into()).or(config.cache_mib);
@@ -365,6 +375,11 @@ fn settings_of(
         trigger_memory: trigger_memory(config.trigger_memory_mib)?,
         erase_within: parse_erase_within(&config.erase_within)
             .map_err(|why| invalid(format!("erase-within: {why}")))?,
+        scrub: ScrubSettings {
+            interval: parse_delay(&config.scrub_every)
+                .map_err(|why| invalid(format!("scrub-every: {why}")))?,
+            rate: u64::from(config.scrub_rate_mib.get()) << 20,
+        },
         replace_after: parse_delay(&config.replace_after)
             .map_err(|why| invalid(format!("replace-after: {why}")))?,
         move_rate: u64::from(config.move_rate_mib.get()) << 20,

@@ -27,27 +27,36 @@ const ELECTION_DELAY: Duration = Duration::from_secs(3);
 /// The preferred leader's first delay between two campaigns; the delays grow.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 
-/// Starts a replica. Returns `false` if it was not started: the disk is too full for it, the catalog has changed, or
-/// it waits for its items.
+/// The result of an attempt to start a replica.
+pub(super) enum Launch {
+    Started,
+    /// The disk is too full for it, the catalog has changed, or it waits for its items.
+    Later,
+    /// It has lost its items, and an attempt to [`rebuild`] it is due.
+    NeedsItems,
+}
+
+/// Starts a replica, if it can be started now.
 pub(super) async fn start_replica(
     node: &Node,
     catalog: &Catalog,
     partition: &Partition,
     timing: Timing,
-) -> io::Result<bool> {
+) -> io::Result<Launch> {
     let shared = &node.shared;
     let group = partition.group;
     let log_store = LogStore::new(shared.log.clone(), group);
     if let Err(error) = prepare(node, partition, &log_store).await {
         tracing::warn!(group = group.0, %error, "could not start a replica; retrying");
-        return Ok(false);
+        return Ok(Launch::Later);
     }
     let is_preferred_leader =
         is_first_leader(partition, node.id()) && !log_store.has_voted() && !log_store.is_empty();
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, shared.items.clone(), shared.log.clone())?;
     machine.set_observer(shared.environment.observer.clone());
-    let fence = partition.fence_for(node.id());
+    machine.set_on_digest(shared.scrubs.digests.on_request());
+    let fence = partition.fence_for(node.id()).max(log_store.lost_end());
     let view = PartitionView {
         format: partition.format,
         table,
@@ -57,9 +66,11 @@ pub(super) async fn start_replica(
         calls: machine.calls(),
         readers: machine.readers(),
     };
-    if !ensure_items(node, group, &mut machine).await? {
-        return Ok(false);
+    if machine.is_lost() || machine.is_blocked() {
+        let may_ask = shared.lost.insert(group);
+        return Ok(if may_ask && !machine.is_blocked() { Launch::NeedsItems } else { Launch::Later });
     }
+    shared.lost.retain(|other| other != group);
     let config = GroupConfig {
         group,
         peers: shared.peers.clone(),
@@ -98,7 +109,7 @@ pub(super) async fn start_replica(
     tracing::info!(group = group.0, table = name, "replica started");
     shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
     shared.tasks.spawn("replica", replica_loop.run());
-    Ok(true)
+    Ok(Launch::Started)
 }
 
 fn is_first_leader(partition: &Partition, node: NodeId) -> bool {
@@ -139,28 +150,22 @@ async fn campaign(member: Group) {
     }
 }
 
-/// Rebuilds a replica's items if they are lost and an attempt is due. Returns whether it has them.
-async fn ensure_items(node: &Node, group: GroupId, machine: &mut PartitionMachine) -> io::Result<bool> {
-    let lost = &node.shared.lost;
-    if machine.is_lost() || machine.is_blocked() {
-        let began = Instant::now();
-        let may_ask = lost.insert(group);
-        if !may_ask || machine.is_blocked() {
-            return Ok(false);
-        }
-        if !rebuild(node, group, machine).await? {
-            // Others may stay behind or damaged for long: most of the time, they should not have to send their items.
-            lost.postpone(group, Instant::now() + 4 * began.elapsed());
-            return Ok(false);
-        }
+/// Replaces the lost items of a replica with those of another one, before it takes part again. Returns whether that was done.
+/// Stops the node if it can never be done.
+pub(super) async fn rebuild(node: Node, group: GroupId) -> bool {
+    let _turn = node.shared.lost.turn().await;
+    let began = Instant::now();
+    match fetch_items(&node, group).await {
+        Ok(true) => return true,
+        // Others may stay behind or damaged for long: most of the time, they should not have to send their items.
+        Ok(false) => node.shared.lost.postpone(group, Instant::now() + 4 * began.elapsed()),
+        Err(error) => node.fail(super::does_not_start(group, &error)),
     }
-    lost.retain(|other| other != group);
-    Ok(true)
+    false
 }
 
-/// Replaces the lost items of a replica with those of another one, before it takes part again. Asks each one once, and returns
-/// `false` if none sent them: that may last, and the node's other replicas must not wait for it.
-async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) -> io::Result<bool> {
+/// Asks each other replica once. Returns `false` if none has sent its items.
+async fn fetch_items(node: &Node, group: GroupId) -> io::Result<bool> {
     let catalog = node.catalog();
     let partition =
         catalog.partitions.get(&group).filter(|it| !it.placement.obsolete.contains_key(&node.id()));
@@ -169,6 +174,8 @@ async fn rebuild(node: &Node, group: GroupId, machine: &mut PartitionMachine) ->
     if others.is_empty() {
         return Err(io::Error::other("its items are lost, and there is no other replica to get them from"));
     }
+    let Partition { table, range, .. } = *partition;
+    let mut machine = PartitionMachine::open(group, table, range, node.items().clone(), node.log().clone())?;
     for other in others {
         match node.pull_snapshot(group, *other).await {
             Ok(spool) if machine.rebuild(&spool)? => return Ok(true),

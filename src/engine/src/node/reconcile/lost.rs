@@ -8,11 +8,20 @@ use std::{
 use tokio::time::Instant;
 use watertable_core::model::id::GroupId;
 
-/// Their groups, and when each may ask the other replicas for their items.
 #[derive(Default)]
-pub(crate) struct LostReplicas(Mutex<BTreeMap<GroupId, Instant>>);
+pub(crate) struct LostReplicas {
+    /// Their groups, and when each may ask the other replicas for their items.
+    groups: Mutex<BTreeMap<GroupId, Instant>>,
+    /// Held during a rebuild. Each needs room for a whole partition on the disk.
+    rebuilding: tokio::sync::Mutex<()>,
+}
 
 impl LostReplicas {
+    /// Waits until no other replica is being rebuilt.
+    pub(super) async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.rebuilding.lock().await
+    }
+
     pub(crate) fn groups(&self) -> BTreeSet<GroupId> {
         self.lock().keys().copied().collect()
     }
@@ -40,6 +49,6 @@ impl LostReplicas {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -118,7 +118,7 @@ impl ReplicaLoop {
             }
             Ok(Evaluation::Unchanged { output }) => Ok(output),
             Ok(Evaluation::Rejected(rejected)) => Err(rejected.into()),
-            Err(error) => Err(Error::internal("could not evaluate a write", &error)),
+            Err(error) => Err(Error::unreadable_items(error).or_unavailable()),
         }
     }
 
@@ -137,8 +137,7 @@ impl ReplicaLoop {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
         let effect = evaluate_step(&self.overlay.over(&*self.context.items), step, step_context);
-        let effect =
-            effect.map_err(|error| Error::internal("could not evaluate a transaction step", &error))?;
+        let effect = effect.map_err(|error| Error::unreadable_items(error).or_unavailable())?;
         // The archive may have all of this log already, but would get the parts in other partitions. A repeated commit has
         // no effect, and gets its response.
         if let TransactionStep::Commit { writes, .. } = step
@@ -172,8 +171,7 @@ impl ReplicaLoop {
         indexes: &Indexes,
     ) -> Result<Option<CollectionResize>, Error> {
         let resized = CollectionResize::measure(change, indexes, &self.overlay.over(&*self.context.items));
-        let resized =
-            resized.map_err(|error| Error::internal("could not measure an item collection", &error))?;
+        let resized = resized.map_err(|error| Error::unreadable_items(error).or_unavailable())?;
         Ok(resized.filter(|_| self.context.catalog.borrow().format >= format::COLLECTIONS))
     }
 

@@ -60,6 +60,38 @@ pub(super) async fn execute<R: PartitionRequest>(node: &Node, group: GroupId, re
     result
 }
 
+/// Sends a read that has met damage to one replica after another, until one can serve it.
+async fn ask_each_replica<R: PartitionRequest>(
+    node: &Node,
+    group: GroupId,
+    request: &R,
+    deadline: Instant,
+) -> ResultOf<R> {
+    let catalog = node.catalog();
+    let holders = catalog.partitions.get(&group).map_or(&[][..], |partition| partition.holders());
+    for holder in holders.iter().filter(|holder| node.is_up(**holder)) {
+        match ask_replica(node, *holder, group, request.clone(), deadline).await {
+            Err(Error::Damaged | Error::Unavailable(_) | Error::Unknown) => {}
+            result => return result,
+        }
+    }
+    Err(Error::Damaged)
+}
+
+/// Makes one attempt on the replica of a certain node, which may be this one.
+pub(in crate::node) async fn ask_replica<R: PartitionRequest>(
+    node: &Node,
+    holder: NodeId,
+    group: GroupId,
+    request: R,
+    deadline: Instant,
+) -> ResultOf<R> {
+    if holder == node.id() {
+        return timeout_at(deadline, execute(node, group, request)).await.unwrap_or(Err(Error::Unknown));
+    }
+    node.call(holder, group, request, deadline).await
+}
+
 impl Node {
     /// Sends a request that is safe to repeat to a partition; retries while that may help.
     pub(crate) async fn send<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
@@ -118,9 +150,18 @@ impl Node {
             } else {
                 self.forward(group, read_from, request.clone(), deadline).await
             };
+            let result = match result {
+                Err(Error::Damaged) if read_from == ReadFrom::AnyReplica => {
+                    let asking: BoxFuture<'_, _> =
+                        Box::pin(ask_each_replica(self, group, &request, deadline));
+                    asking.await
+                }
+                result => result,
+            };
             match result {
                 Ok(response) => return Ok(response),
-                Err(error) => attempts.on_failure(error, Instant::now())?,
+                // A damaged leader is about to hand its leadership over.
+                Err(error) => attempts.on_failure(error.or_unavailable(), Instant::now())?,
             }
             is_first = false;
             tokio::time::sleep(RETRY_DELAY).await;

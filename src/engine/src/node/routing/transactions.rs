@@ -194,7 +194,7 @@ impl Node {
             }
             ControlFlow::Continue(())
         });
-        read.map_err(|error| Error::internal("could not read decisions", &error))?;
+        read.map_err(Error::unreadable_items)?;
         corrupt.map_or(Ok(commits), |error| Err(Error::internal("could not decode a decision", &error)))
     }
 
@@ -215,7 +215,7 @@ impl Node {
                 }
                 if locks.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
-            read.map_err(|error| Error::internal("could not read locks", &error))?;
+            read.map_err(Error::unreadable_items)?;
             corrupt.map_or(Ok(locks), |error| Err(Error::internal("could not decode a lock", &error)))
         };
         self.run_blocking(read).await?

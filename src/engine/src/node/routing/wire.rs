@@ -14,7 +14,7 @@ use watertable_core::{
     health::NodeReport,
     model::{
         format::Unreadable,
-        id::{GroupId, NodeId},
+        id::{GroupId, NodeId, Position},
     },
     partition::{
         Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, Page, ProjectedItem,
@@ -34,6 +34,15 @@ use crate::{
             remote::{self, ObjectRequest, ObjectResponse},
         },
         handle::Inventory,
+        repair::{
+            WakeGroups,
+            entries::{self, GetEntries},
+            refill::{GetStoredItems, StoredItems},
+        },
+        scrub::{
+            StartScrub,
+            digests::{AskForDigests, DigestState, Distrust, GetDigest},
+        },
         shards::search::{Bounds, GetBounds},
     },
     telemetry::{FunctionCall, LoadSample},
@@ -138,9 +147,17 @@ requests! {
         Bounds(GetBounds) -> Bounds(Bounds),
         // Since format 17:
         LogDue(LogDue) -> Filled(#[serde(skip)] ()),
+        StoredItems(GetStoredItems) -> StoredItems(StoredItems),
+        AskForDigests(AskForDigests) -> Mark(u64),
+        Digest(GetDigest) -> Digest(DigestState),
+        Distrust(Distrust) -> Filled(#[serde(skip)] ()),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),
+    }
+    entries {
+        // Since format 17:
+        Entries(GetEntries) -> Entries(Vec<(Position, Bytes)>),
     }
     catalog {
         Command(Command) -> Command((Outcome, u64)),
@@ -159,6 +176,8 @@ requests! {
         FunctionCalls(GetFunctionCalls) -> FunctionCalls(Vec<FunctionCall>),
         Usage(GetUsage) -> Usage(UsageReport),
         Durable(GetDurable) -> Durable(Vec<GroupId>),
+        WakeGroups(WakeGroups) -> Filled(#[serde(skip)] ()),
+        StartScrub(#[serde(skip)] StartScrub) -> Mark(u64),
         Rollovers(GetRollovers) -> Rollovers(BTreeMap<GroupId, Vec<Rollover>>),
     }
 }

@@ -61,7 +61,7 @@ enum WireResponse {
     Command(Outcome, u64),
     CatalogIndex(u64),
     Vitals(Vitals),
-    Condition(NodeReport),
+    Condition(Box<NodeReport>),
     Inventory(Inventory),
     Load(Vec<LoadSample>),
     FunctionCalls(Vec<FunctionCall>),
@@ -175,7 +175,7 @@ fn catalog_requests_keep_their_encoding() {
 #[test]
 fn node_requests_keep_their_encoding() {
     check(GetVitals, In::Vitals, Out::Vitals(Vitals::default()));
-    check(GetCondition, In::Condition, Out::Condition(NodeReport::default()));
+    check(GetCondition, In::Condition, Out::Condition(Box::default()));
     let inventory = Inventory {
         version: "0.2.0".to_owned(),
         log_bytes: (1, 2),

@@ -6,6 +6,7 @@
 use std::{
     io,
     ops::{Bound, ControlFlow},
+    path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -17,6 +18,7 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
     partition::{View, stored_item, table_range},
 };
+use watertable_log::Files;
 use watertable_raft::{self as raft, Group, SnapshotReceiver, Spool, next_snapshot_chunk};
 use watertable_runtime::Environment;
 use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, PullSnapshotRequest, SnapshotChunk, VoteState};
@@ -33,6 +35,18 @@ use crate::node::{
 /// How long the log is not trimmed after a snapshot was sent, so that its receiver can catch up. A short `--erase-within`
 /// shortens this. The leader still keeps the log for a follower that makes progress.
 const CATCH_UP_TIME: Duration = Duration::from_secs(10);
+
+/// Where in the data directory snapshots are received.
+const SPOOL_DIRECTORY: &str = "snapshots";
+
+/// Deletes the snapshots that an earlier process was receiving. None is ever continued.
+pub(in crate::node) fn remove_spools(files: &dyn Files, data: &Path) -> io::Result<()> {
+    let directory = data.join(SPOOL_DIRECTORY);
+    match files.list(&directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        names => names?.iter().try_for_each(|name| files.remove(&directory.join(name))),
+    }
+}
 
 /// Keeps the log from being trimmed while a snapshot is being sent, and for [`CATCH_UP_TIME`] after that.
 struct TrimGuard {
@@ -108,10 +122,10 @@ impl Node {
     pub(crate) async fn pull_snapshot(&self, group: GroupId, from: NodeId) -> io::Result<Spool> {
         let shared = &self.shared;
         // Replacing items reads them. If that met the damage, the node would stop after every start.
-        if group != GroupId::CATALOG && shared.items.is_damaged() {
+        if group != GroupId::CATALOG && shared.items.repair().has_damaged_files() {
             return Err(io::Error::other("the item store is damaged"));
         }
-        let directory = shared.data.join("snapshots");
+        let directory = shared.data.join(SPOOL_DIRECTORY);
         let Environment { files, encryption, random, .. } = &shared.environment;
         let number = random();
         let path = directory.join(format!("{}-{number}", group.0));
@@ -122,8 +136,9 @@ impl Node {
         let request = PullSnapshotRequest { group: group.0 };
         let mut chunks = client.pull_snapshot(request).await.map_err(io::Error::other)?.into_inner();
         let is_move = self.catalog().partitions.get(&group).is_some_and(|it| it.is_incoming(self.id()));
+        let is_throttled = is_move || shared.lost.contains(group);
         while let Some(chunk) = chunks.message().await.map_err(io::Error::other)? {
-            if is_move {
+            if is_throttled {
                 shared.throttle.admit(chunk.items.iter().map(|it| it.key.len() + it.value.len()).sum()).await;
             }
             let written = shared.environment.blocking(move || {
@@ -193,7 +208,7 @@ impl Node {
     }
 }
 
-fn read_page<V: View + ?Sized>(
+fn read_page<V: View<Error = watertable_storage::Error> + ?Sized>(
     view: &V,
     index: u64,
     first: &[u8],

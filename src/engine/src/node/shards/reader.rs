@@ -64,7 +64,7 @@ impl PartitionRequest for Locate {
                 match node.run_blocking(search).await? {
                     Ok(before) => Ok(at(before.map_or(first, |index| index + 1))),
                     Err(log::Error::Trimmed { .. }) => Ok(at(first)),
-                    Err(error) => Err(Error::internal("could not read the log", &error)),
+                    Err(error) => Err(Error::unreadable_log(error)),
                 }
             }
         }
@@ -318,7 +318,7 @@ impl Node {
         };
         read.map_err(|error| match error {
             log::Error::Trimmed { .. } => Error::Trimmed,
-            error => Error::internal("could not read the log", &error),
+            error => Error::unreadable_log(error),
         })
     }
 }

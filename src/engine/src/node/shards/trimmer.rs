@@ -631,6 +631,7 @@ mod tests {
             majorities: Vec::new(),
             matched: matched.map(|(node, index)| (NodeId(node), Some(index))).into(),
             backlogged: Default::default(),
+            damaged: Default::default(),
         }
     }
 

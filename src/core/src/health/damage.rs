@@ -1,0 +1,138 @@
+//! Describes damaged files, followers that do not catch up, and certificates that expire.
+
+use std::collections::BTreeMap;
+
+use super::{
+    ClusterView, Finding, NodeReport, Severity,
+    findings::{finding, node_name},
+};
+use crate::{catalog::Catalog, model::id::NodeId, stream::label_of};
+
+/// A certificate is reported from this long before it expires, ms: 14 days.
+const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3600 * 1000;
+
+const REPAIR_ADVICE: &str = "The node repairs that from the other replicas. Check its disk.";
+const NO_REPAIR_ADVICE: &str = "Start the other nodes, if there are any. Otherwise check the disk, and move to a new node: \
+                                restore the damaged tables from a backup, and export the others.";
+
+pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (node, report) in &view.reports {
+        let name = node_name(catalog, *node);
+        findings.extend(of_items(&name, report));
+        findings.extend(of_log(&name, report));
+        findings.extend(
+            report.certificate_expires_ms.and_then(|at_ms| of_certificate(&name, at_ms, view.now_ms)),
+        );
+    }
+    findings.extend(of_followers(catalog, view));
+    findings
+}
+
+fn of_items(name: &str, report: &NodeReport) -> Option<Finding> {
+    if !report.is_damaged {
+        return None;
+    }
+    if report.repair.is_repairing_items {
+        return Some(finding(
+            Severity::Warning,
+            format!("The item store of {name} is damaged."),
+            REPAIR_ADVICE,
+        ));
+    }
+    let text = format!("The item store of {name} is damaged: some items may be unreadable.");
+    Some(finding(Severity::Critical, text, NO_REPAIR_ADVICE))
+}
+
+fn of_log(name: &str, report: &NodeReport) -> Option<Finding> {
+    if !report.repair.is_log_damaged {
+        return None;
+    }
+    if !report.repair.is_log_repair_stuck {
+        return Some(finding(Severity::Warning, format!("The log of {name} is damaged."), REPAIR_ADVICE));
+    }
+    let text = format!(
+        "The log of {name} is damaged, and could not be repaired so far: some records may be unreadable."
+    );
+    let advice = "Start the other nodes, if there are any. The node's log says what is missing. See \"Corruption\" in docs/recovery.md.";
+    Some(finding(Severity::Critical, text, advice))
+}
+
+fn of_certificate(name: &str, expires_ms: u64, now_ms: u64) -> Option<Finding> {
+    let advice = "Renew its certificate file. The node loads the new one without a restart.";
+    let time = label_of(expires_ms);
+    if expires_ms <= now_ms {
+        let text = format!("The certificate of {name} has expired at {time}Z: clients cannot connect.");
+        return Some(finding(Severity::Critical, text, advice));
+    }
+    let text = format!("The certificate of {name} expires at {time}Z.");
+    (expires_ms - now_ms <= EXPIRY_NOTICE_MS).then(|| finding(Severity::Warning, text, advice))
+}
+
+/// Followers that are behind and do not move, unless another finding says why.
+fn of_followers(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
+    let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for (group, node) in view.reports.values().flat_map(|report| &report.repair.stuck_followers) {
+        let Some(report) = view.reports.get(node).filter(|_| view.alive.contains(node)) else { continue };
+        let is_explained =
+            report.is_full || report.is_stalled || report.lost.contains(group) || !report.cut_off.is_empty();
+        if !is_explained {
+            *counts.entry(*node).or_default() += 1;
+        }
+    }
+    let describe = |(node, count): (NodeId, usize)| {
+        let name = node_name(catalog, node);
+        let text =
+            format!("On {name}, {count} of the replicas are behind their leaders, and do not catch up.");
+        finding(
+            Severity::Warning,
+            text,
+            "They count for no majority. Look at the logs of that node and of the leaders.",
+        )
+    };
+    counts.into_iter().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::id::GroupId;
+
+    fn severities(change: impl FnOnce(&mut NodeReport)) -> Vec<Severity> {
+        let mut report = NodeReport::default();
+        change(&mut report);
+        let reports = [(NodeId(1), report)].into();
+        let view = ClusterView { now_ms: 1000, alive: [NodeId(1)].into(), reports, ..ClusterView::default() };
+        findings(&Catalog::default(), &view).iter().map(|finding| finding.severity).collect()
+    }
+
+    #[test]
+    fn damage_is_a_problem_only_if_the_node_cannot_repair_it() {
+        assert_eq!(severities(|report| report.is_damaged = true), [Severity::Critical]);
+        let repairing = |report: &mut NodeReport| {
+            report.is_damaged = true;
+            report.repair.is_repairing_items = true;
+            report.repair.is_log_damaged = true;
+        };
+        assert_eq!(severities(repairing), [Severity::Warning, Severity::Warning]);
+    }
+
+    #[test]
+    fn a_certificate_is_reported_two_weeks_before_it_expires() {
+        let expiring = |at_ms| severities(|report| report.certificate_expires_ms = Some(at_ms));
+        assert_eq!(expiring(1001 + EXPIRY_NOTICE_MS), []);
+        assert_eq!(expiring(1000 + EXPIRY_NOTICE_MS), [Severity::Warning]);
+        assert_eq!(expiring(1000), [Severity::Critical]);
+    }
+
+    #[test]
+    fn a_follower_that_stands_still_is_reported_unless_its_disk_is_full() {
+        let stuck = |is_full| {
+            severities(|report| {
+                report.is_full = is_full;
+                report.repair.stuck_followers.insert((GroupId(7), NodeId(1)));
+            })
+        };
+        assert_eq!([stuck(false), stuck(true)], [vec![Severity::Warning], vec![]]);
+    }
+}

@@ -1,0 +1,227 @@
+//! What a node does about data that it cannot read.
+//!
+//! ```text
+//!   a read fails, or a scrub finds damage
+//!        ├─► the request goes to another replica                        (`routing::partition`)
+//!        ├─► the groups concerned are marked, and hand over leadership  (here, `controller::actions`)
+//!        ├─► the status and the metrics say so                          (here, `core::health`)
+//!        └─► the repair begins
+//!              items: new files without the damage (`items`), then the missing items from other replicas (`refill`)
+//!              log:   the missing entries from other replicas (`entries`)
+//! ```
+//!
+//! The replicas keep running meanwhile. They vote and apply entries, because neither reads old data.
+
+pub(super) mod entries;
+mod followers;
+mod items;
+mod quarantine;
+pub(super) mod refill;
+
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Notify, time::Instant};
+use watertable_core::{
+    catalog::Partition,
+    health::RepairReport,
+    model::id::{GroupId, NodeId},
+    partition::{Span, all_ranges},
+};
+
+use self::followers::FollowerWatch;
+use super::{Node, routing::broadcast::NodeRequest};
+
+/// The pause before a repair that has failed is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A repair counts as stuck once so many attempts in a row have failed.
+const FAILURES_MAX: u32 = 10;
+/// How long another replica may take to send items or entries.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of a node's repairs.
+#[derive(Default)]
+pub(super) struct Repairs {
+    state: Mutex<State>,
+    items_due: Notify,
+    log_due: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// How many attempts in a row have failed.
+    item_failures: u32,
+    log_failures: u32,
+    stuck_followers: BTreeSet<(GroupId, NodeId)>,
+}
+
+impl Repairs {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What the node reports about its repairs.
+pub(super) fn report(node: &Node) -> RepairReport {
+    let is_log_damaged = node.log().is_damaged();
+    let has_others = node.catalog().nodes.len() > 1;
+    let state = node.shared.repairs.state();
+    RepairReport {
+        is_repairing_items: has_others && state.item_failures < FAILURES_MAX,
+        is_log_damaged,
+        is_log_repair_stuck: state.log_failures >= FAILURES_MAX,
+        stuck_followers: state.stuck_followers.clone(),
+    }
+}
+
+/// Starts the tasks that look for damage and repair it.
+pub(super) fn start(node: &Node, interval: Duration) {
+    node.spawn("damage", watch(node.clone(), interval));
+    node.spawn("item repair", items::run(node.clone()));
+    node.spawn("log repair", entries::run(node.clone()));
+}
+
+/// Has the leaders of sleeping groups contact their followers, which have something to tell or to get.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct WakeGroups(Vec<GroupId>);
+
+impl NodeRequest for WakeGroups {
+    fn handle(self, node: &Node) {
+        for replica in self.0.into_iter().filter_map(|group| node.replica(group)) {
+            replica.group.wake();
+        }
+    }
+}
+
+fn wake_everywhere(node: &Node, groups: Vec<GroupId>) {
+    let sender = node.clone();
+    if !groups.is_empty() {
+        node.spawn("wake", async move { drop(sender.broadcast(WakeGroups(groups)).await) });
+    }
+}
+
+async fn watch(node: Node, interval: Duration) {
+    let mut ticks = tokio::time::interval(interval);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut followers = FollowerWatch::default();
+    let mut has_marks = false;
+    loop {
+        ticks.tick().await;
+        let repairs = &node.shared.repairs;
+        let is_store_damaged = node.items().is_damaged();
+        if is_store_damaged || node.items().repair().has_replaced_files() {
+            repairs.items_due.notify_one();
+        }
+        let is_log_suspect = !node.log().suspect_segments().is_empty();
+        if is_log_suspect {
+            repairs.log_due.notify_one();
+        }
+        if has_marks || is_store_damaged || is_log_suspect {
+            has_marks = mark_damaged_groups(&node);
+        }
+        let awake = node.replicas_where(|replica| !replica.group.is_asleep() && replica.is_serving());
+        let led = awake.iter().filter(|replica| !replica.group.is_sending_snapshot());
+        let statuses = led.map(|replica| (replica.group.id(), replica.group.status()));
+        let stuck = followers.check(statuses, |other| node.is_alive(other), Instant::now());
+        repairs.state().stuck_followers = stuck;
+        attend_to_log_end(&node).await;
+    }
+}
+
+/// Tells each running replica whether it has unreadable data. Returns whether any has.
+fn mark_damaged_groups(node: &Node) -> bool {
+    let in_log = node.log().damaged_groups();
+    let unreadable = node.items().repair().unreadable();
+    let catalog = node.catalog();
+    let mut has_marks = false;
+    let mut changed = Vec::new();
+    for replica in node.replicas() {
+        let group = replica.group.id();
+        let partition = catalog.partitions.get(&group).filter(|_| !replica.state.borrow().is_hollow);
+        let is_damaged = in_log.contains(&group)
+            || partition.is_some_and(|partition| !parts_in(partition, &unreadable).is_empty());
+        has_marks |= is_damaged;
+        if replica.group.set_damaged(is_damaged) {
+            changed.push(group);
+        }
+    }
+    // A leader learns of the change only from an answer to its heartbeats.
+    wake_everywhere(node, changed);
+    has_marks
+}
+
+/// The parts of some ranges of stored keys that belong to a partition.
+fn parts_in(partition: &Partition, ranges: &[Span]) -> Vec<Span> {
+    if ranges.is_empty() {
+        return Vec::new();
+    }
+    let own = all_ranges(partition.table, partition.range);
+    ranges.iter().flat_map(|range| own.iter().filter_map(|own| intersection(own, range))).collect()
+}
+
+fn intersection((from, to): &Span, (other_from, other_to): &Span) -> Option<Span> {
+    let from = from.max(other_from);
+    let to = to.iter().chain(other_to).min();
+    to.is_none_or(|to| from < to).then(|| (from.clone(), to.cloned()))
+}
+
+/// Records how far the log is synced. Also has the groups that lost their last entries get those again.
+async fn attend_to_log_end(node: &Node) {
+    let log = node.log().clone();
+    let catalog = node.catalog();
+    let is_kept = |group: &GroupId| {
+        let is_listed = catalog.partitions.get(group).is_some_and(|partition| partition.lists(node.id()));
+        *group == GroupId::CATALOG || is_listed || !node.is_ready()
+    };
+    let lost = log.lost_votes().into_iter().map(|(group, _)| group);
+    let (lacking, restored): (Vec<_>, Vec<_>) =
+        lost.partition(|group| log.lost_end(*group).is_some() && is_kept(group));
+    wake_everywhere(node, lacking);
+    if restored.is_empty() && !log.is_witness_due() {
+        return;
+    }
+    if !restored.is_empty() {
+        // The log's state includes entries that are not durable yet.
+        let (sender, synced) = tokio::sync::oneshot::channel();
+        log.sync(Box::new(move |result| drop(sender.send(result))));
+        if !matches!(synced.await, Ok(Ok(()))) {
+            return;
+        }
+    }
+    let stored = node.environment().blocking(move || {
+        log.store_witness()?;
+        if restored.is_empty() { Ok(()) } else { log.forget_losses(&restored) }
+    });
+    if let Err(error) = stored.await.flatten() {
+        tracing::debug!(%error, "could not record how far the log is synced");
+    }
+}
+
+/// The other nodes that have a partition's data, and are up.
+fn donors(node: &Node, group: GroupId) -> Vec<NodeId> {
+    let catalog = node.catalog();
+    let holders = match catalog.partitions.get(&group) {
+        Some(partition) => partition.holders().to_vec(),
+        None if group == GroupId::CATALOG => catalog.nodes.keys().copied().collect(),
+        None => Vec::new(),
+    };
+    holders.into_iter().filter(|holder| *holder != node.id() && node.is_up(*holder)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_that_only_touch_have_nothing_in_common() {
+        let span =
+            |from: &'static str, to: Option<&'static str>| -> Span { (from.into(), to.map(Into::into)) };
+        assert_eq!(intersection(&span("a", Some("m")), &span("c", None)), Some(span("c", Some("m"))));
+        assert_eq!(intersection(&span("a", None), &span("c", None)), Some(span("c", None)));
+        assert_eq!(intersection(&span("a", Some("c")), &span("c", None)), None);
+    }
+}

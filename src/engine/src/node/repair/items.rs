@@ -1,0 +1,113 @@
+//! Repairs the item store: has it replace damaged files, and then has its holes refilled. See `storage::Repair`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use watertable_core::model::format;
+use watertable_storage::{self as storage, Repair, Salvaged};
+
+use super::{FAILURES_MAX, RETRY_PAUSE, quarantine, refill};
+use crate::node::Node;
+
+/// The free space that a salvage leaves besides the copy of the store.
+const SPARE_BYTES: u64 = 512 * 1024 * 1024;
+/// A salvage that fails may have copied most of the store. So after this many failures, there is a long pause between attempts.
+const SALVAGES_MAX: u32 = 3;
+const SALVAGE_PAUSE: Duration = Duration::from_secs(600);
+
+/// Repairs the store until the node stops.
+pub(super) async fn run(node: Node) {
+    // Until the node is ready, its catalog may lack the partitions whose only replica is here.
+    node.ready().await;
+    let repairs = &node.shared.repairs;
+    let mut failed_salvages = None;
+    loop {
+        repairs.items_due.notified().await;
+        let Err(reason) = repair(&node, &mut failed_salvages).await else {
+            repairs.state().item_failures = 0;
+            continue;
+        };
+        let failures = repairs.state().item_failures;
+        if failures == 0 || failures + 1 == FAILURES_MAX {
+            tracing::warn!(reason, "could not repair the item store; retrying");
+        }
+        repairs.state().item_failures = failures.saturating_add(1);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// `failed_salvages`: how many have failed in a row, and when the last did. Errors: why the store is still damaged.
+async fn repair(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Result<(), String> {
+    let was_damaged = node.items().is_damaged();
+    if node.items().repair().has_damaged_files() {
+        let is_resting =
+            failed_salvages.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
+        if let Some(obstacle) = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed")) {
+            quarantine::stop_if_safe(node).await;
+            return Err(format!("the store cannot be repaired in place, because {obstacle}"));
+        }
+        let salvaged = salvage(node).await;
+        let count = failed_salvages.map_or(0, |(count, _)| count);
+        *failed_salvages = salvaged.is_err().then(|| (count + 1, Instant::now()));
+        salvaged?;
+    }
+    refill::refill_all(node).await?;
+    if was_damaged && !node.items().is_damaged() {
+        node.metrics().record_storage_repair();
+        tracing::info!("repaired the item store");
+    }
+    on_store(node, |store| store.delete_replaced_files()).await
+}
+
+fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
+    let catalog = node.catalog();
+    let has_only_replica = catalog.partitions.values().any(|partition| partition.holders() == [node.id()]);
+    if catalog.nodes.len() == 1 || has_only_replica {
+        // A hole is wider than the damage, and nobody could refill it.
+        Some("it has the only replica of some partitions")
+    } else if catalog.format < format::REPAIRS {
+        Some("some nodes run an older version")
+    } else if !node.items().repair().can_salvage() {
+        Some("its engine cannot do that")
+    } else if node.log().free_bytes() < node.items().size_bytes() + SPARE_BYTES {
+        Some("the disk has no room for a copy")
+    } else {
+        None
+    }
+}
+
+async fn salvage(node: &Node) -> Result<(), String> {
+    let bytes = node.items().size_bytes();
+    tracing::warn!(bytes, "the item store is damaged: all that can be read is copied to new files");
+    loop {
+        if node.log().is_packed() {
+            on_store(node, |store| {
+                store.cancel_salvage();
+                Ok(())
+            })
+            .await?;
+            return Err("the disk has filled up".to_owned());
+        }
+        let log = node.log().clone();
+        match on_store(node, move |store| store.salvage(&log.groups())).await? {
+            Salvaged::Partly(bytes) => node.shared.throttle.admit(bytes).await,
+            Salvaged::Wholly => break,
+        }
+    }
+    node.shared.repairs.state().item_failures = 0;
+    tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");
+    Ok(())
+}
+
+/// Runs a call of the store that may wait for the disk.
+pub(super) async fn on_store<T: Send + 'static>(
+    node: &Node,
+    call: impl FnOnce(&dyn Repair) -> Result<T, storage::Error> + Send + 'static,
+) -> Result<T, String> {
+    let items = node.items().clone();
+    let result = node.environment().flushing(move || call(items.repair())).await;
+    result.map_err(|error| error.to_string())?.map_err(|error| match std::error::Error::source(&error) {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    })
+}

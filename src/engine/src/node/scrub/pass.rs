@@ -1,0 +1,178 @@
+//! One pass of a node's scrub.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+use watertable_core::{
+    catalog::Partition,
+    health::dissenters,
+    model::{
+        format,
+        id::{GroupId, NodeId},
+    },
+};
+
+use super::digests::{AskForDigests, DigestState, Distrust, GetDigest};
+use crate::node::{Node, routing::partition::ask_replica};
+
+/// How often a partition is tried before it counts as unchecked, and the pause between the tries.
+const TRIES: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How long a replica may take to respond, or to reach the entry that asks for its digest.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first and the longest pause between two questions for a digest.
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(node: &Node, is_urgent: bool) {
+    let catalog = node.catalog();
+    let is_own = |partition: &&Partition| partition.replicas.first() == Some(&node.id());
+    let mut groups: Vec<GroupId> =
+        catalog.partitions.values().filter(is_own).map(|partition| partition.group).collect();
+    let stats = node.log().stats();
+    node.shared.scrubs.update(|pass| {
+        pass.total_bytes = stats.plain.bytes + stats.stream.bytes + node.items().size_bytes();
+        pass.partitions = groups.len() as u64;
+    });
+    drop(catalog);
+    verify_log(node, is_urgent).await;
+    verify_items(node, is_urgent).await;
+    while let Some(group) = groups.pop() {
+        let children = check_partition(node, group, is_urgent).await;
+        node.shared.scrubs.update(|pass| {
+            pass.finished_partitions += 1;
+            pass.partitions += children.len() as u64;
+        });
+        groups.extend(children);
+    }
+}
+
+async fn verify_log(node: &Node, is_urgent: bool) {
+    let scrubs = &node.shared.scrubs;
+    for sequence in node.log().segments() {
+        let log = node.log().clone();
+        let Ok(inspection) = node.environment().blocking(move || log.inspect(sequence)).await else { return };
+        scrubs.update(|pass| {
+            pass.read_bytes += inspection.bytes;
+            pass.damaged_files += u64::from(inspection.damage.is_some());
+        });
+        scrubs.throttle(is_urgent).admit(inspection.bytes as usize).await;
+    }
+}
+
+/// Ends at the first damaged file, because the repair reads all files anyway.
+async fn verify_items(node: &Node, is_urgent: bool) {
+    let scrubs = &node.shared.scrubs;
+    let mut after = None;
+    loop {
+        let items = node.items().clone();
+        let Ok(verified) = node.environment().blocking(move || items.repair().verify_file(after)).await
+        else {
+            return;
+        };
+        let file = match verified {
+            Ok(Some(file)) => file,
+            Ok(None) => return,
+            Err(error) => {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "the scrub could not verify a file of the items"
+                );
+                return scrubs.update(|pass| pass.damaged_files += 1);
+            }
+        };
+        after = Some(file.id);
+        scrubs.update(|pass| pass.read_bytes += file.bytes);
+        scrubs.throttle(is_urgent).admit(file.bytes as usize).await;
+    }
+}
+
+/// Compares the replicas of a partition, and notes the result. Returns its children, if they have taken its items meanwhile.
+async fn check_partition(node: &Node, group: GroupId, is_urgent: bool) -> Vec<GroupId> {
+    let began_split = node.catalog().partitions.get(&group).is_some_and(Partition::is_split);
+    for _ in 0..TRIES {
+        let catalog = node.catalog();
+        let is_in_use = |partition: &&Partition| {
+            catalog.tables.get(&partition.table).is_some_and(|table| table.deleted_ms.is_none())
+        };
+        let Some(partition) = catalog.partitions.get(&group).filter(is_in_use) else { return Vec::new() };
+        if partition.is_split() {
+            return if began_split { Vec::new() } else { partition.children().to_vec() };
+        }
+        if catalog.format < format::REPAIRS {
+            break;
+        }
+        if compare(node, group, partition.holders(), is_urgent).await {
+            return Vec::new();
+        }
+        // Another try would not reach that node either.
+        if partition.holders().iter().any(|holder| !node.is_up(*holder)) {
+            break;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    node.shared.scrubs.update(|pass| pass.unchecked.extend([group]));
+    Vec::new()
+}
+
+/// Returns whether all replicas have given a digest, and those that differ know it.
+async fn compare(node: &Node, group: GroupId, holders: &[NodeId], is_urgent: bool) -> bool {
+    let Ok(index) = node.send(group, AskForDigests { is_urgent }).await else { return false };
+    let mut digests = BTreeMap::new();
+    let mut bad = BTreeSet::new();
+    for holder in holders {
+        match await_digest(node, *holder, group, index).await {
+            DigestState::Done(digest) => drop(digests.insert(*holder, digest)),
+            // Its own failed read has begun the repair.
+            DigestState::Unreadable => drop(bad.insert(*holder)),
+            DigestState::Behind | DigestState::Computing | DigestState::Missing => {}
+        }
+    }
+    let mut is_complete = digests.len() == holders.len();
+    let judged = dissenters(&digests, holders.len());
+    for dissenter in judged.iter().flatten() {
+        tracing::error!(
+            group = group.0,
+            node = dissenter.0,
+            index,
+            "a replica's items differ from the majority's"
+        );
+        let deadline = Instant::now() + REPLICA_TIMEOUT;
+        is_complete &= ask_replica(node, *dissenter, group, Distrust { index }, deadline).await.is_ok();
+        bad.insert(*dissenter);
+    }
+    node.shared.scrubs.update(|pass| {
+        pass.bad_replicas.extend(bad.iter().map(|holder| (group, *holder)));
+        if judged.is_none() {
+            tracing::error!(
+                group = group.0,
+                index,
+                ?digests,
+                "the replicas' items differ, and no majority agrees"
+            );
+            pass.undecided.insert(group);
+        } else if is_complete {
+            pass.undecided.remove(&group);
+        }
+    });
+    is_complete
+}
+
+/// Waits for as long as a replica computes its digest.
+async fn await_digest(node: &Node, holder: NodeId, group: GroupId, index: u64) -> DigestState {
+    let mut deadline = Instant::now() + REPLICA_TIMEOUT;
+    let mut pause = POLL_MIN;
+    while node.is_up(holder) && Instant::now() < deadline {
+        match ask_replica(node, holder, group, GetDigest { index }, deadline).await {
+            Ok(DigestState::Computing) => deadline = Instant::now() + REPLICA_TIMEOUT,
+            Ok(DigestState::Behind) | Err(_) => {}
+            Ok(state) => return state,
+        }
+        sleep(pause).await;
+        pause = POLL_MAX.min(2 * pause);
+    }
+    DigestState::Missing
+}
