@@ -54,6 +54,7 @@ files! {
     "plot.js",
     "retention.js",
     "rewind.js",
+    "scrubs.js",
     "search.js",
     "selection.js",
     "settings.js",

@@ -1,4 +1,4 @@
-// The overview: whether the cluster is well, what it does now and did in the last hours, and its nodes.
+// The overview: whether the cluster is well, what it does now and did in the last hours, its nodes, and their scrubs.
 
 import { call, isFailing, listen, poll, state } from "./cluster.js";
 import {
@@ -107,8 +107,9 @@ export function overviewPage({ root, signal }) {
     // Their places are empty until what draws them has been read.
     const plots = el("div", el("div.card-head.spans"), el("div.plots", [0, 1, 2, 3].map(() => el("figure.plot"))));
     let plotting = null;
-    const [head, status, steps, nodes] = [0, 1, 2, 3].map(() => el("div"));
-    root.append(head, status, steps, plots, nodes);
+    let scrubbing = null;
+    const [head, status, steps, nodes, scrubs] = [0, 1, 2, 3, 4].map(() => el("div"));
+    root.append(head, status, steps, plots, nodes, scrubs);
     const draw = () => {
         const { cluster, clusterError } = state;
         const details = cluster ? facts(
@@ -126,6 +127,7 @@ export function overviewPage({ root, signal }) {
             health(cluster, sample), failures());
         plotting ??= import("./plot.js").then(({ showLoad }) => signal.aborted || showLoad(plots, signal)).catch(tellError);
         update(nodes, el("section.card", el("h2", "Nodes"), nodeTable(cluster, sample)));
+        scrubbing ??= import("./scrubs.js").then(({ showScrubs }) => showScrubs(scrubs, signal)).catch(tellError);
     };
     listen(signal, draw);
     draw();
