@@ -3,7 +3,7 @@
 //!
 //! In this order:
 //! 1. *Repairs* (`repair`): replicas that are missing, on a node that is lost or leaving, or on their way to a node that
-//!    has failed. A node that has a [successor](Catalog::successor_of) is lost at once, even while the planner is paused.
+//!    has failed. A node that has a [successor](successor_of) is lost at once, even while the planner is paused.
 //! 2. *Zones*: two replicas in one zone, while another zone has none.
 //! 3. *Replicas* are balanced by number, size and load (`balance`).
 //! 4. *Leaders* are balanced by number and load, once no replica moves.
@@ -31,6 +31,10 @@ use crate::{
 
 /// A plan looks this many steps ahead.
 pub const STEPS_MAX: usize = 256;
+
+/// A node has a successor only once it has been down for this long, ms. A dead node seems alive for a moment, and a new one is
+/// a member before it is reached. Without this delay, the dead node could pass for the successor of the new one.
+const SUCCESSION_DELAY_MS: u64 = 3000;
 
 /// What the planner knows besides the catalog.
 #[derive(Clone, Debug, Default)]
@@ -183,6 +187,14 @@ pub enum Cause {
     NoSpareNode,
     /// Their partitions have no majority, and so cannot change their members.
     NoMajority,
+}
+
+/// The [successor](Catalog::successor_of) of a node, once the states of the nodes leave no doubt about it.
+pub fn successor_of(catalog: &Catalog, states: &BTreeMap<NodeId, NodeState>, node: NodeId) -> Option<NodeId> {
+    if states.get(&node)?.for_ms < SUCCESSION_DELAY_MS {
+        return None;
+    }
+    catalog.successor_of(node, |other| states.get(&other).is_some_and(|state| state.is_alive))
 }
 
 /// Plans the next steps.

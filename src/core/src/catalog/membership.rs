@@ -69,7 +69,7 @@ impl Catalog {
     }
 
     /// The other members that have the address of a node.
-    pub fn nodes_at_address_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+    fn nodes_at_address_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let address = self.nodes.get(&node).map(|member| &member.address);
         let others = self.nodes.values().filter(move |other| other.id != node);
         others.filter(move |other| Some(&other.address) == address).map(|other| other.id)
@@ -93,35 +93,34 @@ impl Catalog {
             .find(|other| is_alive(*other) && !self.leaving.contains(other) && !shares_partition(*other))
     }
 
-    /// Whether the cluster still counts on a node that is down and had the address of `node`: for a replica, or as one of
-    /// the catalog's `voters`. Until then, `node` adds nothing to the failures that the cluster survives.
-    pub fn awaits_takeover(
+    /// Whether the cluster still counts on another member with the address of `node`: for a replica, or as one of the
+    /// catalog's `voters`. Until then, `node` adds nothing to the failures that the cluster survives.
+    ///
+    /// Liveness plays no part: a predecessor that has only just died still seems alive.
+    pub fn awaits_takeover(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        self.nodes_at_address_of(node).any(|predecessor| self.counts_on(predecessor, voters))
+    }
+
+    fn counts_on(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        voters.contains(&node) || self.replicas_on(node) > 0
+    }
+
+    /// Whether a node that has a successor can be removed now, without an operator. `voters`: those of the catalog.
+    pub fn may_remove_predecessor(
         &self,
         node: NodeId,
         voters: &BTreeSet<NodeId>,
-        is_alive: impl Fn(NodeId) -> bool,
+        absent: &BTreeSet<NodeId>,
     ) -> bool {
-        let mut predecessors = self.nodes_at_address_of(node).filter(|other| !is_alive(*other));
-        predecessors.any(|predecessor| voters.contains(&predecessor) || self.replicas_on(predecessor) > 0)
-    }
-
-    /// A node that can be removed now, because it has a successor and nothing is left on it. `voters`: those of the catalog.
-    pub fn replaced_node(&self, voters: &BTreeSet<NodeId>, absent: &BTreeSet<NodeId>) -> Option<NodeId> {
         // The removal of an absent node would cancel the one under way.
-        if !self.leaving.is_empty() {
-            return None;
-        }
-        let has_successor =
-            |node: NodeId| self.successor_of(node, |other| !absent.contains(&other)).is_some();
-        let is_empty = |node: NodeId| !voters.contains(&node) && self.replicas_on(node) == 0;
+        let is_removal_under_way = !self.leaving.is_empty();
         // Only an operator may give up the backups in a node's data directory.
-        let has_backups = |node: NodeId| self.archive.home == Some(node) && self.archive.has_own_records();
-        absent.iter().copied().find(|node| {
-            has_successor(*node)
-                && is_empty(*node)
-                && !has_backups(*node)
-                && self.check_removal(*node, absent).is_ok()
-        })
+        let has_backups = self.archive.home == Some(node) && self.archive.has_own_records();
+        absent.contains(&node)
+            && !is_removal_under_way
+            && !has_backups
+            && !self.counts_on(node, voters)
+            && self.check_removal(node, absent).is_ok()
     }
 
     pub(super) fn change_members(

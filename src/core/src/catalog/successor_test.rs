@@ -65,10 +65,9 @@ fn a_member_that_has_moved_is_no_successor_of_a_node_with_the_same_partition() {
 #[test]
 fn a_takeover_is_complete_when_the_replicas_have_settled_and_the_vote_has_moved() {
     let mut catalog = cluster();
-    let awaits =
-        |catalog: &Catalog, voters: &[u64]| catalog.awaits_takeover(NEW, &nodes(voters), all_but(OLD));
+    let awaits = |catalog: &Catalog, voters: &[u64]| catalog.awaits_takeover(NEW, &nodes(voters));
     assert!(awaits(&catalog, &[1, 2, 4]));
-    assert!(!catalog.awaits_takeover(NodeId(1), &nodes(&[1, 2, 3]), all_but(OLD)), "it has another address");
+    assert!(!catalog.awaits_takeover(NodeId(1), &nodes(&[1, 2, 3])), "it has another address");
     begin_move(&mut catalog);
     assert!(awaits(&catalog, &[1, 2, 4]), "the replica is still being copied");
     settle_move(&mut catalog);
@@ -80,14 +79,15 @@ fn a_takeover_is_complete_when_the_replicas_have_settled_and_the_vote_has_moved(
 fn a_replaced_node_is_removed_only_when_nothing_is_left_on_it() {
     let mut catalog = cluster();
     let voters = nodes(&[1, 2, 4]);
+    let absent = nodes(&[3]);
     begin_move(&mut catalog);
-    assert_eq!(catalog.replaced_node(&voters, &nodes(&[3])), None);
+    assert!(!catalog.may_remove_predecessor(OLD, &voters, &absent));
     settle_move(&mut catalog);
-    assert_eq!(catalog.replaced_node(&nodes(&[1, 2, 3]), &nodes(&[3])), None, "it still votes");
-    assert_eq!(catalog.replaced_node(&voters, &nodes(&[3, 4])), None, "its successor is down");
-    assert_eq!(catalog.replaced_node(&voters, &nodes(&[3])), Some(OLD));
+    assert!(!catalog.may_remove_predecessor(OLD, &nodes(&[1, 2, 3]), &absent), "it still votes");
+    assert!(!catalog.may_remove_predecessor(OLD, &voters, &nodes(&[])), "it is up");
+    assert!(catalog.may_remove_predecessor(OLD, &voters, &absent));
     catalog.execute(Command::Member(MemberCommand::Leave { node: NodeId(1) }));
-    assert_eq!(catalog.replaced_node(&voters, &nodes(&[3])), None, "another node is leaving");
+    assert!(!catalog.may_remove_predecessor(OLD, &voters, &absent), "another node is leaving");
 }
 
 #[test]

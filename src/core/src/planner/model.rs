@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{NodeState, Observation, Plan, STEPS_MAX, Step, StepState, Usage};
+use super::{NodeState, Observation, Plan, STEPS_MAX, Step, StepState, Usage, successor_of};
 use crate::{
     catalog::{Assignment, Catalog, Partition, Reason},
     model::id::{GroupId, NodeId},
@@ -67,10 +67,9 @@ fn add(total: &mut Weight, weight: Weight, sign: f64) {
 
 impl<'a> Model<'a> {
     pub(super) fn new(catalog: &'a Catalog, observation: &'a Observation) -> Self {
-        let is_alive = |id: NodeId| observation.nodes.get(&id).is_some_and(|state| state.is_alive);
         let node = |id: &NodeId| {
             let state = observation.nodes.get(id).copied().unwrap_or_default();
-            let successor = catalog.successor_of(*id, is_alive);
+            let successor = successor_of(catalog, &observation.nodes, *id);
             (
                 *id,
                 NodeModel {

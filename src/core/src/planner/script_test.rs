@@ -39,7 +39,7 @@ impl Cluster {
 
     fn succeed(&mut self, old: NodeId, zone: &str) {
         let address = self.catalog.nodes[&old].address.clone();
-        self.observation.nodes.insert(old, NodeState::default());
+        self.observation.nodes.insert(old, NodeState { for_ms: SUCCESSION_DELAY_MS, ..NodeState::default() });
         self.join(zone, NodeState { for_ms: 0, ..ALIVE });
         let node = NodeId(self.catalog.last_node);
         self.catalog.execute(Command::Move { node, address, zone: zone.to_owned() });

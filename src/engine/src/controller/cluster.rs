@@ -1,11 +1,15 @@
 //! Maintains the cluster while this node leads the catalog. A separate task from `groups`, because a catalog without a
 //! majority takes a long time to fail a command.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use watertable_core::{
-    catalog::{Catalog, Command, Partition, SplitCommand},
+    catalog::{Catalog, Command, Partition, REPLICAS, SplitCommand},
     model::{format, id::NodeId},
+    planner::{NodeState, successor_of},
 };
 use watertable_raft::Status;
 
@@ -27,16 +31,12 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
         }
         let states = node.observe_nodes();
         if node.leads_catalog() {
-            maintain(
-                &node,
-                states.iter().filter(|(_, state)| node.is_lost(state)).map(|(id, _)| *id).collect(),
-            )
-            .await;
+            maintain(&node, &states).await;
         }
     }
 }
 
-async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
+async fn maintain(node: &Node, states: &BTreeMap<NodeId, NodeState>) {
     let group = node.catalog_group();
     let (status, catalog) = (group.status(), node.catalog());
     let is_usable = |it| node.is_alive(it) && !catalog.leaving.contains(&it);
@@ -46,24 +46,26 @@ async fn maintain(node: &Node, mut lost: BTreeSet<NodeId>) {
     }
     let absent = &node.nodes_out_of_service() | &catalog.leaving;
     let present = catalog.nodes.keys().copied().filter(|member| !absent.contains(member)).collect();
-    if catalog.is_planner_paused {
-        lost.clear();
-    }
+    let successor = |member: NodeId| successor_of(&catalog, states, member);
+    let predecessors: BTreeSet<NodeId> =
+        states.keys().copied().filter(|member| successor(*member).is_some()).collect();
     // Like its replicas, the vote of a node that has a successor moves at once, even while the planner is paused.
-    let has_successor =
-        |member: &NodeId| catalog.successor_of(*member, |other| node.is_in_service(other)).is_some();
-    lost.extend(catalog.nodes.keys().copied().filter(has_successor));
+    let is_lost = |member: &NodeId| {
+        predecessors.contains(member) || (!catalog.is_planner_paused && node.is_lost(&states[member]))
+    };
+    let lost = states.keys().copied().filter(is_lost).collect();
     // A leaving node that has lost its vote while it was down must still learn where its replicas go: it may lead some.
     let is_needed = |it: &NodeId| node.is_alive(*it) && catalog.replicas_on(*it) > 0;
     let emptying = catalog.leaving.iter().copied().filter(is_needed).collect();
     let change = next_change(&catalog, &status, &present, &lost, node.id());
+    let change = change.or_else(|| drop_predecessor(&status.voters, successor));
     match change.or_else(|| add_learners(&status, &emptying, node.id())) {
         // The rest need not wait for learners.
         Some(step @ MembershipChange::AddLearners(_)) => change_membership(group, step).await,
         Some(step) => return change_membership(group, step).await,
         None => {}
     }
-    leaving::remove_replaced_node(node, &status.voters).await;
+    leaving::remove_predecessor(node, &predecessors, &status.voters).await;
     let is_moving = leaving::step(node).await;
     reconcile_catalog(node, &catalog, is_moving).await;
 }
@@ -91,6 +93,22 @@ fn next_change(
         return Some(MembershipChange::SwapVoters(wanted));
     }
     add_learners(status, present, me)
+}
+
+/// Takes the vote from a node whose successor votes, too. In a cluster of four, the successor is the fifth member, so all
+/// become voters, and no learner is left to take that vote.
+fn drop_predecessor(
+    voters: &BTreeSet<NodeId>,
+    successor: impl Fn(NodeId) -> Option<NodeId>,
+) -> Option<MembershipChange> {
+    if voters.len() <= REPLICAS {
+        return None;
+    }
+    let is_redundant =
+        |voter: &NodeId| successor(*voter).is_some_and(|successor| voters.contains(&successor));
+    let predecessor = voters.iter().copied().find(is_redundant)?;
+    let others = voters.iter().copied().filter(|voter| *voter != predecessor);
+    Some(MembershipChange::SetVoters(others.collect()))
 }
 
 /// Adds those of the nodes that are no members.
@@ -162,6 +180,16 @@ mod tests {
         assert_eq!(step(&[1, 2, 4], &[3]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 4]))));
         assert_eq!(step(&[1, 2, 4], &[]), None, "it is only down");
         assert_eq!(step(&[1, 2], &[3, 4]), None, "no other can");
+    }
+
+    #[test]
+    fn a_node_loses_its_vote_if_its_successor_votes_and_three_voters_remain() {
+        let step = |voters: &[u64]| {
+            drop_predecessor(&nodes(voters), |node| (node == NodeId(3)).then_some(NodeId(5)))
+        };
+        assert_eq!(step(&[1, 2, 3, 4, 5]), Some(MembershipChange::SetVoters(nodes(&[1, 2, 4, 5]))));
+        assert_eq!(step(&[1, 2, 3, 4]), None, "the successor will take that vote");
+        assert_eq!(step(&[1, 3, 5]), None);
     }
 
     #[test]

@@ -19,10 +19,16 @@ use crate::node::Node;
 /// A node may replace the leaving one as a voter if it lags by at most this many entries.
 const LAG_MAX: u64 = 4;
 
-/// Begins to remove a node whose successor has taken over. As a member that is down, it would hold up rotations and upgrades
-/// for ever. `voters`: those of the catalog.
-pub(super) async fn remove_replaced_node(node: &Node, voters: &BTreeSet<NodeId>) {
-    let Some(replaced) = node.catalog().replaced_node(voters, &node.dead_nodes()) else { return };
+/// Begins to remove one of the `predecessors` whose successor has taken over. As a member that is down, it would hold up
+/// rotations and upgrades for ever. `voters`: those of the catalog.
+pub(super) async fn remove_predecessor(
+    node: &Node,
+    predecessors: &BTreeSet<NodeId>,
+    voters: &BTreeSet<NodeId>,
+) {
+    let catalog = node.catalog();
+    let may_remove = |member: &NodeId| catalog.may_remove_predecessor(*member, voters, &node.dead_nodes());
+    let Some(replaced) = predecessors.iter().copied().find(may_remove) else { return };
     match node.command(Command::Member(MemberCommand::Leave { node: replaced })).await {
         Ok(_) => tracing::info!(node = replaced.0, "removing a node: another one has taken over its address"),
         Err(error) => tracing::debug!(%error, "could not remove a replaced node yet; retrying"),

@@ -106,10 +106,10 @@ impl Node {
             && self.shared.planning.replace_after.is_some_and(|after| state.for_ms >= millis(after))
     }
 
-    /// Whether a node that had this one's address, and is down, still has replicas or a vote in the catalog.
+    /// Whether a node that had this one's address still has replicas or a vote in the catalog.
     pub fn awaits_takeover(&self) -> bool {
         let voters = self.catalog_group().status().voters;
-        self.catalog().awaits_takeover(self.id(), &voters, |other| self.is_up(other))
+        self.catalog().awaits_takeover(self.id(), &voters)
     }
 
     /// Runs the planner on this node's catalog.
