@@ -9,6 +9,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "Its partitions run on the other replicas. A second node that is lost stops those that are on both."
+      # A pod that is not scheduled is no target, so it has no `up`.
+      - alert: WatertableNodeMissing
+        expr: min(watertable_cluster_nodes) > count(up{job="watertable"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "the cluster has {{ $value }} members, and Prometheus finds fewer"
+          description: "`watertable cluster status` says which are down. Look for a pod that is Pending, or a member to remove."
       - alert: WatertablePartitionsWithoutLeader
         expr: min(watertable_cluster_partitions_leaderless) > 0
         for: 1m
@@ -70,10 +78,60 @@ groups:
           description: "The node's log gives the cause. See docs/guarantees.md, Erasure."
       - alert: WatertableItemsDamaged
         expr: watertable_storage_damaged == 1
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           summary: "the item store of {{ $labels.instance }} is damaged"
-          description: "The node has the last live replica of a partition. See docs/recovery.md, Corruption."
+          description: "The node repairs it from other replicas. Check the disk. See docs/recovery.md, Corruption."
+      - alert: WatertableItemsNotRepaired
+        expr: watertable_storage_damaged == 1
+        for: 1h
+        labels: { severity: critical }
+        annotations:
+          summary: "the item store of {{ $labels.instance }} has been damaged for an hour"
+          description: "`watertable cluster status` says what the repair waits for. See docs/recovery.md, Corruption."
+      - alert: WatertableLogDamaged
+        expr: watertable_log_damaged == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "the log of {{ $labels.instance }} has entries that cannot be read"
+          description: "Other replicas serve them. Check the disk. See docs/recovery.md, Corruption."
+      - alert: WatertableLogNotRepaired
+        expr: watertable_log_damaged == 1
+        for: 1h
+        labels: { severity: critical }
+        annotations:
+          summary: "the log of {{ $labels.instance }} has been damaged for an hour"
+          description: "`watertable cluster status` says what the repair waits for. See docs/recovery.md, Corruption."
+      # The time of the last complete pass. Before the first pass, the time at which this rule first saw the node.
+      - record: instance:scrub_awaited_since:timestamp_seconds
+        expr: >-
+          watertable_scrub_last_pass_timestamp_seconds > 0
+          or (last_over_time(instance:scrub_awaited_since:timestamp_seconds[1d]) and watertable_scrub_interval_seconds > 0)
+          or (watertable_scrub_interval_seconds > 0) * 0 + time()
+      - alert: WatertableScrubOverdue
+        expr: time() - instance:scrub_awaited_since:timestamp_seconds > 2 * (watertable_scrub_interval_seconds > 0)
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has completed no scrub for {{ $value | humanizeDuration }}"
+          description: "Damage may go unnoticed. `watertable cluster scrub` runs a pass now, and shows its progress."
+      - alert: WatertableScrubFoundProblems
+        expr: watertable_scrub_last_pass_problems > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "the last scrub of {{ $labels.instance }} found {{ $value }} problems"
+          description: "Check the disk. After the repair, a pass of `watertable cluster scrub` that finds nothing ends this alert."
+      - alert: WatertableCertificateExpiring
+        expr: (watertable_tls_certificate_expiry_timestamp_seconds - time() > 0) < 14 * 24 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the file of --tls. If you have, the node's log says why it keeps the old one."
+      - alert: WatertableCertificateExpired
+        expr: (watertable_tls_certificate_expiry_timestamp_seconds > 0) <= time()
+        labels: { severity: critical }
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} has expired: clients cannot connect"
+          description: "Replace the file of --tls. The node needs no restart."
       - alert: WatertableLinkCut
         expr: watertable_cluster_links_cut > 0
         for: 1m
