@@ -217,7 +217,7 @@ def security():
 
     story_inputs = ("tests/clients/boto3", "tests/clients/javascript", "tests/clients/aws-cli", *PYTHON_CLIENT_INPUTS)
     return [
-        *parts("security", ["disks", "nodes", "strangers"]),
+        *parts("security", ["certificates", "disks", "nodes", "strangers"]),
         Unit(
             "security/permissions",
             with_variables(pytest("security/test_permissions.py"), stories),
@@ -337,6 +337,8 @@ UNITS = [
     *parts("templates", ["owners"], tags=(WAITS,)),
     *parts("follow", ["follow", "cutover", "credentials", "recovery"], tags=(WAITS,)),
     whole("packages", (*PACKAGE_INPUTS, "proto"), tags=(WAITS,)),
+    *parts("deploy", ["files"], ["deploy", CONDA_VERSIONS], programs=("helm",)),
+    *parts("deploy", ["pods"]),
     *parts("triggers", ["snapshot", "addresses"]),
     *parts("triggers", ["health"], ["deploy/alerts.yaml"]),
     *parts("triggers", ["certificates"], programs=("openssl",)),
