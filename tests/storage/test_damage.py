@@ -5,30 +5,37 @@ import secrets
 import shutil
 
 import pytest
+from damage import (
+    BadDisk,
+    create_brief,
+    damage_items,
+    flip_bit,
+    item_file,
+    quarantined,
+    stop,
+    store_flags,
+    wait_for_cuts,
+    wait_for_repair,
+    wait_until_well,
+)
 from harness.nodes import until
 from harness.served import Served, cluster, fails, items, run
-from test_storage import metric, stop
+from test_storage import metric
 
 KEPT = items(*"abcdefghijklmnop", text="x" * 2000)
-
-
-def flip_bit(file, offset):
-    content = bytearray(file.read_bytes())
-    content[offset] ^= 1
-    file.write_bytes(content)
+# Why a node does not repair its store in place, as its log says.
+HAS_ONLY_REPLICA = "because it has the only replica of some partitions"
+HAS_NO_ROOM = "because the disk has no room for a copy"
 
 
 @pytest.fixture(params=["plain", "encrypted"])
 def node(request, tmp_path):
     """A stopped node whose table `bad` is damaged."""
-    (tmp_path / "key").write_text(secrets.token_hex(32))
-    flags = ["--encryption-key", f"file:{tmp_path}/key"] if request.param == "encrypted" else []
-    with Served(tmp_path, *flags) as node:
+    with Served(tmp_path, *store_flags(request.param, tmp_path)) as node:
         node.create(KEPT, TableName="kept")
         node.run("bench", "get", "--table", "bad", "--keys", 4000, "--duration", "10ms", "--warm-up", "0s")
         stop(node)
-    files = [*node.data.glob("items/redb/db"), *node.data.glob("items/fjall/keyspaces/1/tables/*")]
-    flip_bit(max(files, key=lambda path: path.stat().st_size), 2_000_000)
+    flip_bit(item_file(node), 2_000_000)
     return node
 
 
@@ -41,7 +48,7 @@ def test_deleting_the_damaged_table_does_not_cost_the_other(node):
             assert node.scan("kept", ConsistentRead=True) == KEPT
             node.db.put_item(TableName="kept", Item=KEPT[0])
             stop(node)
-    assert not list(node.data.glob("items/*.quarantined-*"))
+    assert not quarantined(node)
 
 
 def test_damage_is_reported_after_a_restart(node):
@@ -56,12 +63,11 @@ def test_damage_is_reported_after_a_restart(node):
 
 
 def test_a_node_keeps_its_only_copy_while_its_catalog_catches_up(tmp_path):
-    (tmp_path / "key").write_text(secrets.token_hex(32))
-    with Served(tmp_path, "--encryption-key", f"file:{tmp_path}/key") as node:
+    with Served(tmp_path, *store_flags("encrypted", tmp_path)) as node:
         names = [node.create(KEPT[:1]) for _ in range(10)]
     (node.data / "items/redb.damaged").touch()
     with node:
-        node.wait(lambda: "there is no other replica to rebuild it from" in (tmp_path / "log").read_text())
+        node.wait(lambda: HAS_ONLY_REPLICA in node.log())
         assert node.scan(names[0], ConsistentRead=True) == KEPT[:1]
 
 
@@ -76,22 +82,8 @@ def test_a_store_that_lacks_a_file_is_quarantined_whole(tmp_path, file):
     assert list(node.data.glob("items/fjall.quarantined-1/keyspaces/1/tables/*"))
 
 
-def create_brief(node, table):
-    node.run("table", "create", table, "--key", "id:S", "--stream", "new-image", "--retention", "2s")
-
-
-def wait_for_cuts(node, *tables):
-    """Until no running node has the entries so far in its log, but for the last two of each table."""
-
-    def replicas():
-        answers = node.json("cluster", "status")["answers"]
-        return [it for answer in answers for it in answer.get("replicas", []) if it["tableName"] in tables]
-
-    ends = {replica["group"]: replica["lastIndex"] for replica in replicas()}
-    until("the logs are cut", lambda: all(it["floorIndex"] >= max(1, ends[it["group"]] - 2) for it in replicas()))
-
-
-def test_the_last_node_with_items_keeps_them_and_passes_on_the_intact_tables(tmp_path):
+@pytest.mark.parametrize("has_room", [True, False])
+def test_the_last_node_with_items_keeps_them_and_passes_on_the_intact_tables(tmp_path, has_room):
     with cluster(tmp_path / "nodes") as nodes:
         last = nodes[0]
         for table, written in ("bad", items("large", text=secrets.token_hex(50_000))), ("kept", KEPT):
@@ -106,25 +98,35 @@ def test_the_last_node_with_items_keeps_them_and_passes_on_the_intact_tables(tmp
         flip_bit(blob, 20_000)
         for node in nodes[1:]:
             shutil.rmtree(node.data / "items")
+        if not has_room:
+            BadDisk(last).leave_no_room()
         for node in nodes:
             node.start()
-        last.wait(lambda: "is kept until other replicas have all its items" in (last.folder / "log").read_text())
+        last.wait(lambda: ("no other replica has sent the missing items" if has_room else HAS_NO_ROOM) in last.log())
         assert last.scan("kept", ConsistentRead=True) == KEPT
-        assert "is damaged" in last.health()
+        until("the status calls the damage a problem", lambda: "some items may be unreadable" in last.health())
         until("the status says so", lambda: "3 replicas, 1 alive: table bad cannot be written" in last.health())
         assert "has lost its items of table bad" in last.health()
         assert "wait for their items" in run("recover", "--partition", 1, "--endpoint", last.address, code=2)
+        if has_room:
+            assert list(last.data.glob("items/fjall/keyspaces/1/blobs/*")), "the old files stay while items are missing"
 
         last.db.delete_table(TableName="bad")
         last.run("stream", "discard", "bad", "--yes")
-        assert until("its store is no longer needed", last.process.poll) == 1
-        last.restart()
-        last.run("cluster", "status", "--wait", "--nodes", "3")
+        if has_room:
+            last.wait(lambda: not metric(last, "storage_damaged"))
+            assert not quarantined(last)
+        else:
+            assert until("its store is no longer needed", last.process.poll) == 1
+            last.restart()
+        wait_until_well(last)
         assert last.scan("kept") == KEPT
 
 
-def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
-    with cluster(tmp_path / "nodes") as nodes:
+@contextlib.contextmanager
+def damaged_follower(folder):
+    """Yields three nodes. The third is stopped, and needs a snapshot of the table `bad`, in which it has damage."""
+    with cluster(folder) as nodes:
         first, behind = nodes[0], nodes[2]
         create_brief(first, "bad")
         first.create(KEPT, TableName="kept")
@@ -132,22 +134,41 @@ def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
             first.db.put_item(TableName="bad", Item=items(str(number), text=secrets.token_hex(1000))[0])
         until("it has the items", lambda: len(behind.scan("bad")) == 200 and behind.scan("kept") == KEPT)
         stop(behind)
-        file = max(behind.data.glob("items/fjall/keyspaces/1/tables/*"), key=lambda path: path.stat().st_size)
-        flip_bit(file, file.stat().st_size // 2)
+        damage_items(behind)
         for item in KEPT:
             first.db.put_item(TableName="bad", Item=item)
         wait_for_cuts(first, "bad")
+        yield nodes
+
+
+def test_a_store_in_which_a_snapshot_meets_damage_is_repaired_in_place(tmp_path):
+    with damaged_follower(tmp_path / "nodes") as (first, _, behind):
+        behind.start()
+        assert until("the snapshot meets the damage", behind.process.poll) == 1
+        behind.restart()
+        behind.wait(lambda: not metric(behind, "storage_damaged"))
+        wait_until_well(first)
+        first.run("cluster", "scrub")
+        assert not quarantined(behind)
+        assert behind.scan("kept") == KEPT
+        assert behind.scan("bad") == first.scan("bad", ConsistentRead=True)
+
+
+def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
+    with damaged_follower(tmp_path / "nodes") as nodes:
+        first, behind = nodes[0], nodes[2]
         # They can still send snapshots, but no node can rely on them.
         for node in nodes[:2]:
             node.kill()
             (node.data / "items/fjall.damaged").touch()
         for node in nodes:
+            BadDisk(node).leave_no_room()
             node.start()
         assert until("the snapshot meets the damage", behind.process.poll) == 1
         (behind.folder / "log").unlink()
         behind.restart()
-        assert not list(behind.data.glob("items/*.quarantined-*"))
-        behind.wait(lambda: "is kept until other replicas have all its items" in (behind.folder / "log").read_text())
+        assert not quarantined(behind)
+        behind.wait(lambda: HAS_NO_ROOM in behind.log())
         first.kill()
         behind.db.put_item(TableName="kept", Item=KEPT[0])
         assert behind.scan("kept") == KEPT
@@ -166,17 +187,15 @@ def test_recover_keeps_a_condemned_store_until_new_nodes_have_its_items(tmp_path
         stop(node)
     (node.data / "items/fjall.condemned").touch()
     run("recover", "--data", node.data, "--yes")
-    assert not list(node.data.glob("items/*.quarantined-*"))
+    assert not quarantined(node)
     with node:
-        node.wait(lambda: "there is no other replica to rebuild it from" in (node.folder / "log").read_text())
+        node.wait(lambda: HAS_ONLY_REPLICA in node.log())
         others = [Served(tmp_path / folder, "--join", node.address) for folder in "23"]
         with contextlib.ExitStack() as stack:
             for other in others:
                 other.start()
                 stack.callback(other.kill)
-            assert until("its store is no longer needed", node.process.poll) == 1
-            node.restart()
-            assert not metric(node, "storage_damaged")
+            wait_for_repair(node)
             assert node.scan(name, ConsistentRead=True) == KEPT
 
 

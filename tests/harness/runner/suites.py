@@ -351,7 +351,7 @@ UNITS = [
         ("tests/history", "tests/sinks/requirements.txt"),
         programs=("postgres",),
     ),
-    *parts("storage", ["storage", "damage"], tags=(WAITS,)),
+    *parts("storage", ["storage", "damage", "starts", "repairs", "scrubs"], tags=(WAITS,)),
     *sinks(),
     *console(),
     *manual(),

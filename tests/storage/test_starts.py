@@ -1,0 +1,154 @@
+"""A node that starts on files that a crash, a copy or a bad disk has left behind."""
+
+import os
+import struct
+
+import pytest
+from damage import (
+    PAGE_BYTES,
+    find_in_log,
+    flip_bit,
+    item_file,
+    put_all,
+    quarantined,
+    random_items,
+    stop,
+    store_flags,
+    wait_for_witness,
+)
+from harness.served import STREAM, Served, run
+
+WRITTEN = random_items(20)
+
+
+def stopped_node(folder, *flags):
+    """A single node with WRITTEN in the table `orders`. Its log still has all writes."""
+    with Served(folder, *flags) as node:
+        node.create(WRITTEN, TableName="orders", StreamSpecification=STREAM)
+        stop(node)
+    return node
+
+
+def refusal(node):
+    """What the node says when it refuses to start."""
+    node.log_file.unlink()
+    node.start()
+    try:
+        node.wait(lambda: node.process.poll() is not None or node.is_ready())
+        assert node.process.poll() == 1, "the node has started"
+    finally:
+        node.kill()
+    return node.log()
+
+
+@pytest.mark.parametrize(("store", "directory"), [("plain", "catalog"), ("sled", "items")])
+def test_an_unfinished_snapshot_of_sled_is_removed(tmp_path, store, directory):
+    node = stopped_node(tmp_path, *store_flags(store, tmp_path))
+    # sled writes this file whenever it opens. A full disk or a power loss leaves it empty.
+    unfinished = node.data / directory / "sled/snap.00000000FFFFFFFF.generating"
+    unfinished.touch()
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+    assert not unfinished.exists()
+    assert not quarantined(node)
+
+
+def test_a_first_start_that_was_cut_off_is_repeated(tmp_path):
+    node = Served(tmp_path)
+    # These are the first files that fjall creates.
+    (node.data / "items/fjall/keyspaces").mkdir(parents=True)
+    (node.data / "items/fjall/lock").touch()
+    (node.data / "items/fjall/0.jnl").touch()
+    with node:
+        assert node.scan(node.create(WRITTEN), ConsistentRead=True) == WRITTEN
+
+
+def test_snapshots_that_were_cut_short_are_deleted(tmp_path):
+    node = stopped_node(tmp_path)
+    leftover = node.data / "snapshots/1-4711"
+    leftover.parent.mkdir(exist_ok=True)
+    leftover.write_bytes(os.urandom(100_000))
+    with node:
+        assert not leftover.exists()
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+
+
+@pytest.mark.parametrize("file", ["0.jnl", "lock"])
+def test_a_copy_without_the_empty_files_of_fjall_keeps_later_writes(tmp_path, file):
+    node = stopped_node(tmp_path)
+    # Each stop adds a table. This one has a higher sequence number than the first that fjall gives without a journal.
+    with node:
+        put_all(node, "orders", WRITTEN)
+        stop(node)
+    (node.data / "items/fjall" / file).unlink()
+    newer = random_items(len(WRITTEN))
+    with node:
+        put_all(node, "orders", newer)
+        stop(node)
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == newer
+    assert not quarantined(node)
+
+
+def test_a_flipped_bit_in_the_list_of_tables_brings_back_no_old_items(tmp_path):
+    node = stopped_node(tmp_path)
+    newer = random_items(len(WRITTEN))
+    with node:
+        put_all(node, "orders", newer)
+        stop(node)
+    keyspace = node.data / "items/fjall/keyspaces/1"
+    [version] = struct.unpack_from("<Q", (keyspace / "current").read_bytes())
+    listing = keyspace / f"v{version}"
+    older = min(int(file.name) for file in keyspace.glob("tables/*"))
+    # A run of one table is listed with its count and its id, a checksum of 17 bytes, and then a sequence number.
+    run_start = struct.pack("<IQ", 1, older)
+    sequence_number = listing.read_bytes().index(run_start) + len(run_start) + 17
+    # With 256 more, the items of the older table count as the newer ones.
+    flip_bit(listing, sequence_number + 1)
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == newer
+    assert quarantined(node)
+    assert f"{listing.name} does not match its checksum" in node.log()
+
+
+def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):
+    node = stopped_node(tmp_path)
+    file = item_file(node)
+    # The repair of a file system often leaves this.
+    os.truncate(file, 0)
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+    assert quarantined(node)
+    assert f"tables/{file.name} is empty" in node.log()
+
+
+def killed_node(folder):
+    """Like `stopped_node`, but the items are only in the log."""
+    with Served(folder) as node:
+        node.create(WRITTEN, TableName="orders", StreamSpecification=STREAM)
+        wait_for_witness(node, WRITTEN[-1])
+    return node
+
+
+@pytest.mark.parametrize("ends_with_a_page", [False, True])
+def test_a_log_that_has_lost_acknowledged_writes_is_refused(tmp_path, ends_with_a_page):
+    node = killed_node(tmp_path)
+    segment, offset = find_in_log(node, WRITTEN[10])
+    os.truncate(segment, offset - offset % PAGE_BYTES if ends_with_a_page else offset | 1)
+    # A refusal must not destroy the evidence, because a service manager starts the node again.
+    for _ in range(2):
+        said = refusal(node)
+        assert segment.name in said
+        assert "Do not start this node on it" in said
+
+
+def test_a_single_node_gives_up_a_damaged_last_write_only_on_request(tmp_path):
+    node = killed_node(tmp_path)
+    flip_bit(*find_in_log(node, WRITTEN[-1]))
+    for _ in range(2):
+        assert "run `watertable recover`" in refusal(node)
+    run("recover", "--data", node.data, "--yes")
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN[:-1]
+        node.db.put_item(TableName="orders", Item=WRITTEN[-1])
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
