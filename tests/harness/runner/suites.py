@@ -352,6 +352,7 @@ UNITS = [
         programs=("postgres",),
     ),
     *parts("storage", ["storage", "damage", "starts", "repairs", "scrubs"], tags=(WAITS,)),
+    *parts("power", ["disk", "writes", "first_start", "restart"], programs=("cc",)),
     *sinks(),
     *console(),
     *manual(),
