@@ -8,7 +8,7 @@ run_seeds() {
     step_passed || return 0
     depends_on "$programs/simulation"
     choose_seed
-    for scenario in short trimming delivery service outages transactions archive recovery leaders races retention; do
+    for scenario in short trimming delivery service outages transactions archive recovery damage leaders races retention; do
         # With fewer seeds than coverage_seeds, a rare situation may be missing by chance.
         count=$SEEDS coverage_seeds=100
         [[ $scenario != retention ]] || count=$RETENTION_SEEDS coverage_seeds=30

@@ -123,6 +123,7 @@ impl Children {
             | Scenario::Transactions
             | Scenario::Archive
             | Scenario::Recovery
+            | Scenario::Damage
             | Scenario::Leaders
             | Scenario::Races => Duration::from_secs(120),
             Scenario::Retention => Duration::from_secs(600),

@@ -32,6 +32,7 @@ mod one_history;
 mod order_per_key;
 mod pauses;
 mod raft;
+pub mod repaired;
 mod resolved;
 mod restores;
 mod resumed;

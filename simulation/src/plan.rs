@@ -4,6 +4,7 @@
 
 mod archive;
 mod costs;
+mod damage;
 mod delivery;
 mod faults;
 mod growth;
@@ -54,6 +55,8 @@ pub enum Scenario {
     Archive,
     /// A few seconds around a disaster: one node outlives the others, or a table is restored with its consumer.
     Recovery,
+    /// A short run in which disks damage items and entries, and nodes scrub every few seconds.
+    Damage,
     /// One partition whose leader is attacked again and again.
     Leaders,
     /// A few seconds that aim at one narrow window. The seeds take the windows in turn.
@@ -334,6 +337,12 @@ pub struct Plan {
     /// The age at which shards roll over, ms; 0: never.
     #[serde(default)]
     pub rollover_ms: u64,
+    /// The time between two scrubs, ms; 0: the default, which is longer than any run.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub scrub_ms: u64,
+    /// The seed by which one replica gets a wrong item, once the clients rest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub falsifies: Option<u64>,
     /// The archive, if the nodes have one.
     #[serde(default)]
     pub archive: Option<ArchivePlan>,
@@ -343,6 +352,10 @@ pub struct Plan {
     pub actors: Vec<Actor>,
     /// The faults.
     pub faults: Vec<Fault>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Plan {
@@ -370,6 +383,7 @@ impl Plan {
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Outages => return Self::outages(seed),
             Scenario::Recovery => return Self::recovery(seed),
+            Scenario::Damage => return Self::damage(seed),
             Scenario::Transactions => Self::transactions(seed),
             Scenario::Archive if matches!(seed % 8, 3 | 6) => return Self::of_damage(seed).with_lineage(60),
             Scenario::Archive => Self::of_archive(seed),
@@ -397,7 +411,11 @@ impl Plan {
             | Scenario::Transactions
             | Scenario::Archive => plan.with_quick_storage().with_item_store_faults(25),
             Scenario::Leaders => plan.with_quick_storage(),
-            Scenario::Outages | Scenario::Recovery | Scenario::Races | Scenario::Retention => plan,
+            Scenario::Outages
+            | Scenario::Recovery
+            | Scenario::Damage
+            | Scenario::Races
+            | Scenario::Retention => plan,
         }
     }
 
@@ -433,6 +451,8 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
+            scrub_ms: 0,
+            falsifies: None,
             archive: None,
             move_rate: 0,
             faults: faults::any(&mut random, seed, nodes, faults_ms),

@@ -1,5 +1,6 @@
 //! A run, from an empty cluster to the verdict.
 
+mod repairs;
 mod schedule;
 mod timeline;
 
@@ -175,6 +176,7 @@ impl Run {
             run.shared.is_quiet(micros(run.world.sim.elapsed()))
         })?;
         self.until("converge", CONVERGE_MAX, |run| run.observer.has_converged(&run.world))?;
+        self.repair()?;
         self.pass(Duration::from_millis(self.plan.rest_ms))?;
         self.shared.enter(Stage::Judging);
         self.until("serve", JUDGE_MAX, |run| lock(&run.judged).is_some())?;

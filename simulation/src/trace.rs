@@ -27,8 +27,14 @@ pub const UNHEARD: u8 = 141;
 /// event.
 const SHOWN: &str = "off,simulation=debug,watertable=debug,turmoil=info";
 
+/// The mark of a scrub that has found a difference.
+pub const REPLICAS_DIFFERED: &str = "path: replicas differed";
+
 /// Lines of nodes' logs that are counted, and as which mark.
-const COUNTED: [(&str, &str); 12] = [
+const COUNTED: [(&str, &str); 15] = [
+    ("items differ", REPLICAS_DIFFERED),
+    ("repaired the item store", "path: an item store was repaired"),
+    ("repaired a segment of the log", "path: a segment was repaired"),
     ("refused a pre-vote: the node of the leader is alive", "path: a leader was defended"),
     ("leader does not serve: it steps down", "path: a leader that did not serve stood down"),
     ("the disk is slow or hangs: other nodes take over where they can", "path: a disk was found stalled"),
@@ -127,6 +133,12 @@ impl Trace {
     /// The losses of triggers that nodes have logged so far.
     pub fn losses(&self) -> Vec<LoggedLoss> {
         lock(&self.0).losses.clone()
+    }
+
+    /// How many lines have counted as a mark so far.
+    pub fn count(&self, mark: &str) -> u64 {
+        let at = COUNTED.iter().position(|(_, counted)| *counted == mark).expect("the mark is counted");
+        lock(&self.0).counted[at]
     }
 
     /// Adds what the nodes' logs said to the marks.

@@ -1,6 +1,7 @@
 //! The world of a run: machines in a simulated network (turmoil), and the faults that hit them.
 
 mod coup;
+mod damage;
 pub mod health;
 pub mod machine;
 pub mod network;
@@ -24,6 +25,7 @@ use watertable_storage::ItemsFault;
 
 use self::{
     coup::Coup,
+    damage::Damage,
     health::{Health, Majorities, Place},
     machine::{Machine, Order, Stall},
     shuffle::Shuffle,
@@ -74,6 +76,7 @@ pub struct World {
     coups: Vec<Coup>,
     shuffles: Vec<Shuffle>,
     pub health: Health,
+    pub damage: Damage,
     /// Isolated leaders: the number of the group in the fault, the machine, and the client host that does not reach it
     /// either.
     isolated: Vec<(u64, usize, Option<usize>)>,
@@ -139,6 +142,7 @@ impl World {
             coups: Vec::new(),
             shuffles: Vec::new(),
             health: Health::default(),
+            damage: Damage::default(),
             isolated: Vec::new(),
             cuts: 0,
             cut_until: None,
@@ -175,6 +179,7 @@ impl World {
         let stepped = self.sim.step();
         self.bury(marks);
         self.strike(marks);
+        self.lose_log_ends(marks);
         for machine in &self.machines {
             for _ in 0..machine.files.take_misreads() {
                 marks.hit("path: a read was bad");
@@ -224,6 +229,9 @@ impl World {
             | FaultKind::NewArchiveKey { .. }
             | FaultKind::Splits { .. }
             | FaultKind::AtTrim(_)
+            | FaultKind::BadSector { .. }
+            | FaultKind::LogRot { .. }
+            | FaultKind::LostLogEnd { .. }
             | FaultKind::Moves { .. } => Vec::new(),
             FaultKind::Store(_) => vec![Place::Archive],
             FaultKind::IsolateLeader { group, .. } => {
@@ -402,6 +410,11 @@ impl World {
             FaultKind::ItemsStall { node } => self.machines[*node].break_items(ItemsFault::Stalled),
             FaultKind::ItemsFail { node } => self.machines[*node].break_items(ItemsFault::Failing),
             FaultKind::ItemsFull { node } => self.fill_item_store(*node),
+            FaultKind::BadSector { node, seed } => self.break_sector(*node, *seed),
+            FaultKind::LogRot { node, seed } => self.rot_log(*node, *seed),
+            FaultKind::LostLogEnd { node, down_ms } => {
+                self.plan_lost_end(*node, Some(Duration::from_millis(*down_ms)));
+            }
             FaultKind::AtTrim(_) => unreachable!("the schedule chooses the node of such a fault"),
             FaultKind::Replace { node, is_lost } => self.replace(*node, *is_lost),
             FaultKind::MajorityLost { survivor } => {
@@ -564,6 +577,7 @@ impl World {
                 }
             }
             FaultKind::Misreads { node, .. } => self.machines[*node].misread(None),
+            FaultKind::LostLogEnd { node, .. } => self.plan_lost_end(*node, None),
             FaultKind::ItemsStall { node }
             | FaultKind::ItemsFull { node }
             | FaultKind::ItemsFail { node } => {
@@ -592,6 +606,8 @@ impl World {
             | FaultKind::LostObjects { .. }
             | FaultKind::NewArchiveKey { .. }
             | FaultKind::AtTrim(_)
+            | FaultKind::BadSector { .. }
+            | FaultKind::LogRot { .. }
             | FaultKind::Join => {}
         }
     }

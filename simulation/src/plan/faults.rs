@@ -91,6 +91,12 @@ pub enum FaultKind {
     ItemsFull { node: usize },
     /// A round of the item store fails with an error of the disk. The node stops and is started again.
     ItemsFail { node: usize },
+    /// One item on the node's disk cannot be read until the node has repaired its store.
+    BadSector { node: usize, seed: u64 },
+    /// One bit of the node's log flips for good.
+    LogRot { node: usize, seed: u64 },
+    /// Before the fault ends, the process is killed, and the last write to its log is damaged. It is then down for `down_ms`.
+    LostLogEnd { node: usize, down_ms: u64 },
     /// Waits for a leader that has appended a trim, and hits it before that trim is committed. The fault lasts from then on.
     AtTrim(Blow),
     /// A new node replaces this one for good. `is_lost`: the old machine is lost at once with its disk; otherwise it
@@ -170,6 +176,20 @@ impl FaultKind {
         )
     }
 
+    /// Whether a node may stop or crash.
+    pub fn may_crash(&self) -> bool {
+        let only_hinders = matches!(
+            self,
+            Self::Clock { .. }
+                | Self::SlowDisk { .. }
+                | Self::Join
+                | Self::Moves { .. }
+                | Self::Splits { .. }
+        );
+        // A coup also starts a follower again.
+        matches!(self, Self::Coups { .. }) || !(only_hinders || self.is_of_network())
+    }
+
     /// Whether it loses or delays messages of clients, too.
     pub fn hinders_clients(&self) -> bool {
         matches!(self, Self::CutOff { .. } | Self::Latency { .. } | Self::IsolateLeader { host: Some(_), .. })
@@ -209,6 +229,9 @@ impl FaultKind {
             Self::ItemsStall { .. } => "items_stall",
             Self::ItemsFull { .. } => "items_full",
             Self::ItemsFail { .. } => "items_fail",
+            Self::BadSector { .. } => "bad_sector",
+            Self::LogRot { .. } => "log_rot",
+            Self::LostLogEnd { .. } => "lost_log_end",
             Self::AtTrim(_) => "at_trim",
             Self::Replace { .. } => "replace",
             Self::MajorityLost { .. } => "majority_lost",

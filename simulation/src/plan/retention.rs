@@ -43,6 +43,8 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
+            scrub_ms: 0,
+            falsifies: None,
             archive: archive(seed),
             move_rate: 0,
             faults: faults(&mut random, nodes, faults_ms),

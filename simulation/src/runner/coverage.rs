@@ -17,6 +17,7 @@ pub fn marks_required(scenario: Scenario) -> Vec<&'static str> {
         Scenario::Transactions => TRANSACTIONS,
         Scenario::Archive => ARCHIVE,
         Scenario::Recovery => RECOVERY,
+        Scenario::Damage => DAMAGE,
         Scenario::Leaders => LEADERS,
         Scenario::Races => RACES,
         Scenario::Retention => return [RETENTION, TRIMMED_STREAMS].concat(),
@@ -175,6 +176,19 @@ const RECOVERY: &[&str] = &[
     "path: a lost position was refused",
     "path: a partition was split",
     "path: a surviving position was accepted",
+];
+
+const DAMAGE: &[&str] = &[
+    "fault: bad_sector",
+    "fault: log_rot",
+    "invariant: exactly_one",
+    "invariant: repaired",
+    "invariant: replicas_equal",
+    "invariant: strong_reads",
+    "path: a log lost its end",
+    "path: a segment was repaired",
+    "path: an item store was repaired",
+    "path: replicas differed",
 ];
 
 const TRANSACTIONS: &[&str] = &[

@@ -21,7 +21,7 @@ use watertable_core::{
     partition::Observer,
 };
 use watertable_engine::{
-    node::{self, ArchiveKeys, ArchiveSettings, EraseWithin, Node, Settings},
+    node::{self, ArchiveKeys, ArchiveSettings, EraseWithin, Node, ScrubSettings, Settings},
     recovery::Recovery,
 };
 use watertable_log::{Crash, MemoryFiles, Writing};
@@ -118,6 +118,14 @@ pub fn erase_within(plan: &Plan) -> EraseWithin {
         ms => {
             EraseWithin::new(Duration::from_millis(ms)).expect("erase_within_ms is a time that nodes accept")
         }
+    }
+}
+
+fn scrub(plan: &Plan) -> ScrubSettings {
+    match plan.scrub_ms {
+        0 => ScrubSettings::default(),
+        // A pass takes far less than the time between two, also with large items.
+        ms => ScrubSettings { interval: Some(Duration::from_millis(ms)), rate: 64 << 20 },
     }
 }
 
@@ -219,7 +227,7 @@ impl Machine {
             split_bytes: None,
             shard_rollover: (plan.rollover_ms > 0).then(|| Duration::from_millis(plan.rollover_ms)),
             erase_within: erase_within(plan),
-            scrub: Default::default(),
+            scrub: scrub(plan),
             // With every other seed, there is room for only a few records, so that deliveries shed and read again.
             trigger_memory: if plan.seed.is_multiple_of(2) { 128 << 20 } else { 64 << 10 },
             move_rate: if plan.move_rate == 0 { u64::MAX } else { plan.move_rate },

@@ -45,6 +45,9 @@ impl Judged {
         }
         self.next = now + PAUSE;
         for (node, member) in sight.members().filter(|(_, member)| !member.is_resting) {
+            if sight.world.has_bad_items(node) {
+                continue; // it is judged again once it is repaired, which `repaired` demands
+            }
             let (Some(published), Some(table)) = (&member.published, member.table) else { continue };
             let applied = index(published.applied);
             let all = &published.indexing.indexes.all;
