@@ -26,16 +26,16 @@ use watertable_core::{
         TableName, format,
         id::{GroupId, NodeId, TableId},
     },
-    partition::entry::Encoder,
+    partition::{Span, all_ranges, entry::Encoder},
 };
 use watertable_log::{self as log, Log};
-use watertable_raft::{LogStore, PartitionMachine, Proposal};
+use watertable_raft::{LogStore, PartitionMachine, Proposal, StateMachine};
 use watertable_runtime::{Environment, Identity};
 use watertable_storage::Items;
 use watertable_wire::rpc::recovered_cluster_id;
 
 use self::{replica::OfflineReplica, transactions::RecoveredCommit};
-use crate::node::{CatalogMachine, StartError, io_error, unreadable_catalog};
+use crate::node::{CatalogMachine, StartError, io_error, parts_in, unreadable_catalog};
 pub use transactions::{PartialTransaction, TableKey, Transactions};
 
 /// A node's data directory, opened for recovery.
@@ -46,6 +46,7 @@ pub struct Recovery {
     machine: CatalogMachine,
     catalog: Catalog,
     replicas: BTreeMap<GroupId, OfflineReplica>,
+    incomplete_tables: Vec<TableName>,
 }
 
 /// What recovery would keep, and what would be lost.
@@ -62,6 +63,8 @@ pub struct Survey {
     pub transactions: Transactions,
     /// Whether the item store was found damaged.
     pub is_damaged: bool,
+    /// The tables whose repair has not ended. Some of their items may be missing or wrong after a recovery.
+    pub incomplete_tables: Vec<TableName>,
     commits: BTreeMap<GroupId, Vec<RecoveredCommit>>,
 }
 
@@ -81,6 +84,14 @@ pub struct TableSurvey {
     pub complete_until_ms: Option<u64>,
 }
 
+/// The tables that have keys in some holes of the item store.
+fn tables_with_holes(catalog: &Catalog, holes: &[Span]) -> Vec<TableName> {
+    let partitions = catalog.partitions.values().filter(|partition| !parts_in(partition, holes).is_empty());
+    let tables = partitions.filter_map(|partition| catalog.tables.get(&partition.table));
+    let names: BTreeSet<TableName> = tables.map(|table| table.name.clone()).collect();
+    names.into_iter().collect()
+}
+
 impl Recovery {
     /// Opens a data directory. Errors: a node is running on it, it belongs to no node, or it is damaged.
     pub fn open(data: &Path, environment: &Environment) -> Result<Self, StartError> {
@@ -98,6 +109,9 @@ impl Recovery {
         let stores = (environment.stores)(data, encryption.as_ref())?;
         let (machine, _) = CatalogMachine::open(stores.catalog).map_err(unreadable_catalog)?;
         let catalog = machine.with_log_applied(&log).map_err(unreadable_catalog)?;
+        let incomplete_tables = tables_with_holes(&catalog, &stores.items.repair().holes());
+        // No other replica will refill them.
+        stores.items.repair().ignore_holes();
         let mut replicas = BTreeMap::new();
         for partition in catalog.partitions.values() {
             let replica = OfflineReplica::open(partition, &log, &stores.items);
@@ -105,7 +119,7 @@ impl Recovery {
                 replica.map_err(io_error("a replica cannot be read"))?.map(|it| (partition.group, it)),
             );
         }
-        Ok(Self { identity, log, items: stores.items, machine, catalog, replicas })
+        Ok(Self { identity, log, items: stores.items, machine, catalog, replicas, incomplete_tables })
     }
 
     fn owner(&self, partition: &Partition) -> Option<&OfflineReplica> {
@@ -142,7 +156,8 @@ impl Recovery {
             others: others.map(|node| (node.id, node.address.clone())).collect(),
             tables: tables.collect(),
             transactions,
-            is_damaged: self.items.is_damaged(),
+            is_damaged: self.items.is_damaged() || !self.incomplete_tables.is_empty(),
+            incomplete_tables: self.incomplete_tables.clone(),
             commits,
         })
     }
@@ -160,6 +175,7 @@ impl Recovery {
         identity.save(environment, data).map_err(io_error("the identity cannot be written"))?;
         let io = || io_error("the log cannot be written");
         watertable_raft::restore_lost_votes(&self.log).await.map_err(io())?;
+        self.settle_lost_writes().await?;
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
         // Nothing has survived of a partition that this node does not have.
         let mut last_indexes: BTreeMap<GroupId, u64> =
@@ -194,6 +210,10 @@ impl Recovery {
             .await
             .map_err(io())?;
         self.machine.apply_all(&self.log).map_err(io_error("the catalog cannot be written"))?;
+        assert_eq!(self.machine.stored().cluster_id, cluster_id, "the catalog has applied the recovery");
+        if !self.incomplete_tables.is_empty() {
+            self.items.repair().end_holes()?;
+        }
         self.items.flush()?;
         // What the log has lost is now as lost as what only the other nodes had.
         let lost: Vec<GroupId> = self.log.lost_votes().into_iter().map(|(group, _)| group).collect();
@@ -202,6 +222,25 @@ impl Recovery {
         }
         self.log.close();
         Ok(cluster_id)
+    }
+
+    /// Makes the stores fit a log that has lost its end. They may have applied what is lost.
+    async fn settle_lost_writes(&self) -> Result<(), StartError> {
+        // Without the catalog's log, the whole log is missing, and the recovery fails.
+        let Some(logged) = self.log.state(GroupId::CATALOG) else { return Ok(()) };
+        let logged_end = logged.last.max(logged.floor);
+        if let Some(applied) = self.machine.applied().at.filter(|applied| Some(*applied) > logged_end) {
+            // Otherwise the commands of the recovery would get indexes that count as applied.
+            let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG);
+            catalog.restart_at(applied).await.map_err(io_error("the log cannot be written"))?;
+        }
+        // The survey has counted a partition without a log as one that this node does not have.
+        for group in self.items.groups()?.into_iter().filter(|group| self.log.state(*group).is_none()) {
+            let partition = self.catalog.partitions.get(&group);
+            let ranges = partition.map(|partition| all_ranges(partition.table, partition.range));
+            self.items.remove(group, &ranges.unwrap_or_default())?;
+        }
+        Ok(())
     }
 
     /// Makes this node the only voter of a partition, and logs the decisions that it lacks. Returns the index of the last

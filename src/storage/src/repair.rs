@@ -33,6 +33,9 @@ pub trait Repair {
     /// After an error the salvage is cancelled, and the store is as it was.
     fn salvage(&self, groups: &[GroupId]) -> Result<Salvaged, Error>;
 
+    /// The holes that the new files have, if a salvage has copied everything, so that its next step puts them in use.
+    fn coming_holes(&self) -> Option<Vec<Span>>;
+
     /// Cancels a salvage, and deletes its files.
     fn cancel_salvage(&self);
 
@@ -47,6 +50,12 @@ pub trait Repair {
 
     /// Ends the holes that lie outside of these ranges, because no replica here has their keys.
     fn forget_holes_outside(&self, owned: &[Span]) -> Result<(), Error>;
+
+    /// Lets reads see what is left in the holes, until the store is opened again. For a recovery, which has no other replica.
+    fn ignore_holes(&self);
+
+    /// The same for good. Durable with the next flush.
+    fn end_holes(&self) -> Result<(), Error>;
 
     /// Begins to note which keys of a range are written. Returns `false` if the store is too busy at the moment.
     fn begin_refill(&self, range: &Span) -> bool;

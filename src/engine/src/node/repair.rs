@@ -10,7 +10,7 @@
 //!              log:   the missing entries from other replicas (`entries`)
 //! ```
 //!
-//! The replicas keep running meanwhile. They vote and apply entries, because neither reads old data.
+//! The replicas keep running meanwhile. They vote and apply entries, for as long as the damaged files take writes.
 
 pub(super) mod entries;
 mod followers;
@@ -155,7 +155,7 @@ fn mark_damaged_groups(node: &Node) -> bool {
 }
 
 /// The parts of some ranges of stored keys that belong to a partition.
-fn parts_in(partition: &Partition, ranges: &[Span]) -> Vec<Span> {
+pub(crate) fn parts_in(partition: &Partition, ranges: &[Span]) -> Vec<Span> {
     if ranges.is_empty() {
         return Vec::new();
     }

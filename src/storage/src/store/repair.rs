@@ -87,6 +87,12 @@ impl Repair for Store {
         stepped
     }
 
+    fn coming_holes(&self) -> Option<Vec<Span>> {
+        let salvage = self.salvage.lock().unwrap_or_else(PoisonError::into_inner);
+        let holes = salvage.as_ref()?.final_holes()?;
+        Some(holes.iter().map(|hole| (hole.from.clone(), hole.to.clone())).collect())
+    }
+
     fn cancel_salvage(&self) {
         let salvage = self.salvage.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.disk.pause_at_last().set_successor(None);
@@ -125,6 +131,15 @@ impl Repair for Store {
 
     fn forget_holes_outside(&self, owned: &[Span]) -> Result<(), Error> {
         self.change_holes(|holes| holes.without(holes.without(&KeyRange::all(owned)).ranges()))
+    }
+
+    fn ignore_holes(&self) {
+        self.hide().set_holes(Holes::default());
+    }
+
+    fn end_holes(&self) -> Result<(), Error> {
+        self.ignore_holes();
+        self.disk.write_at_once(Writes::from([holes_write(&Holes::default())]))
     }
 
     fn begin_refill(&self, range: &Span) -> bool {

@@ -54,6 +54,11 @@ impl Salvage {
         Ok(Self { successor, stage: Stage::Created, holes: Vec::new(), unflushed_bytes: 0 })
     }
 
+    /// `None`: not everything is copied yet.
+    pub(super) fn final_holes(&self) -> Option<&[KeyRange]> {
+        matches!(self.stage, Stage::Complete).then_some(&self.holes)
+    }
+
     pub(super) fn step(
         &mut self,
         store: &Store,

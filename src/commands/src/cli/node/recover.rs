@@ -146,6 +146,11 @@ fn show(survey: &Survey) -> Result<(), Error> {
             "The item store is damaged. If a table is still unreadable after recovery, restore it from a backup.",
         )?;
     }
+    for table in &survey.incomplete_tables {
+        print_line(&format!(
+            "The repair of {table} has not ended: some of its items may stay missing or wrong."
+        ))?;
+    }
     print_line("Global indexes are rebuilt when the node starts.")?;
     show_transactions(&survey.transactions)?;
     Ok(print_line("")?)
@@ -208,5 +213,6 @@ fn to_json(survey: &Survey, recovered: Option<&str>) -> serde_json::Value {
         "lostNodes": survey.others.iter().map(|(node, _)| node.0).collect::<Vec<_>>(),
         "tables": tables.collect::<Vec<_>>(), "transactions": transactions_json(&survey.transactions),
         "itemsDamaged": survey.is_damaged,
+        "incompleteTables": survey.incomplete_tables.iter().map(ToString::to_string).collect::<Vec<_>>(),
     })
 }
