@@ -377,7 +377,7 @@ async fn with_rotten_items(nodes: usize, said: &str) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn items_that_have_rotted_where_no_other_replica_is_are_kept() {
-    let mut cluster = with_rotten_items(1, "there is no other replica to rebuild it from").await;
+    let mut cluster = with_rotten_items(1, "it has the only replica of some partitions").await;
     let client = cluster.client();
     let name = sample::table_name("rotten");
     client.put_item(&name, &rotten(ROTTEN), WriteOptions::default()).await.expect("the node goes on");
@@ -392,14 +392,13 @@ async fn items_that_have_rotted_where_no_other_replica_is_are_kept() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn items_that_have_rotted_are_rebuilt_from_the_other_replicas() {
-    let mut cluster = with_rotten_items(3, "the item store is damaged: start the node again").await;
-    until("the node ending", async || cluster.nodes[2].has_ended().then_some(())).await;
-    cluster.kill(2);
-    cluster.start_node(2);
-    cluster.ready().await;
+async fn items_that_have_rotted_are_repaired_from_the_other_replicas() {
+    let mut cluster = with_rotten_items(3, "repaired the item store").await;
     cluster.level(2).await;
-    assert!(cluster.nodes[2].log().contains("quarantined"), "what was damaged is kept aside");
+    assert!(!cluster.nodes[2].log().contains("quarantined"), "the node has kept its good items");
+    // Without the other nodes, no other replica can serve a read in this one's place.
+    cluster.kill(0);
+    cluster.kill(1);
     for at in 0..ROTTEN {
         let asked = format!(r#"{{"TableName":"rotten","Key":{{"id":{{"S":"{at}"}}}}}}"#);
         let (status, read) = cluster.nodes[2].dynamodb("GetItem", &asked);

@@ -114,6 +114,8 @@ impl<'a> Filter<'a> {
         directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
         // It calls a merge that a clean stop gives up an error. The store logs those that fail.
         directives.push("lsm_tree::compaction::worker=off".to_owned());
+        // It logs each read of a bad block, without the file. The store logs the damage once.
+        directives.push("lsm_tree::table::block=off".to_owned());
         let targets = directives.join(",").parse();
         Ok(Self {
             targets: targets.map_err(|error| Error::Invalid(format!("log filter: {error}")))?,

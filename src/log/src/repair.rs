@@ -31,6 +31,8 @@ use super::{
 pub struct Inspection {
     /// How much was read.
     pub bytes: u64,
+    /// How much the segment's file is shorter than its capacity.
+    pub unused_bytes: u64,
     /// The first damage found; `None`: the segment is intact, or gone.
     pub damage: Option<Error>,
     /// The entries that still count, and cannot be read.
@@ -230,7 +232,12 @@ impl<'a> Inspector<'a> {
             segment,
             contents,
             frames_end: 0,
-            found: Inspection { bytes: length, is_last, ..Inspection::default() },
+            found: Inspection {
+                bytes: length,
+                unused_bytes: segment.capacity - length,
+                is_last,
+                ..Inspection::default()
+            },
         }
     }
 

@@ -259,10 +259,9 @@ impl Node {
         let lost =
             self.log().lost_votes().into_iter().filter(|(group, _)| self.log().lost_end(*group).is_some());
         plain("log_lost_ends", help, lost.count() as u64);
-        if let Some(expires_ms) = self.tls().and_then(Tls::certificate_expires_ms) {
-            let help = "When the certificate for clients expires.";
-            plain("tls_certificate_expiry_timestamp_seconds", help, expires_ms / 1000);
-        }
+        let help = "When the certificate for clients expires; 0: there is none.";
+        let expires_ms = self.tls().and_then(Tls::certificate_expires_ms).unwrap_or(0);
+        plain("tls_certificate_expiry_timestamp_seconds", help, expires_ms / 1000);
         self.shared.scrubs.render_metrics(&mut out);
         let help =
             "How far the machine's clock has jumped, ahead or back, while the node does not follow it.";

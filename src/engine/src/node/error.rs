@@ -92,7 +92,7 @@ pub enum Error {
     #[error("unavailable: the partition has been split")]
     Moved,
     /// *Unavailable*: this replica cannot read its items or its log, but another one may. A request that is routed tries the
-    /// others, and ends with `Unavailable`. Since format 17.
+    /// others, and ends with `Unavailable`, or with `Internal` if there are none. Since format 17.
     #[error("unavailable: {DAMAGED}")]
     Damaged,
     /// *Unknown*: it may have happened, or may happen still.

@@ -54,6 +54,7 @@ pub(crate) struct Metrics {
     consumer_records: AtomicU64,
     log_repairs: AtomicU64,
     storage_repairs: AtomicU64,
+    refilled_bytes: AtomicU64,
 }
 
 fn add(counter: &AtomicU64, count: usize) {
@@ -149,6 +150,10 @@ impl Metrics {
         add(&self.storage_repairs, 1);
     }
 
+    pub(super) fn record_refill(&self, bytes: usize) {
+        add(&self.refilled_bytes, bytes);
+    }
+
     pub(super) fn vitals(&self) -> Vitals {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Vitals {
@@ -192,6 +197,7 @@ impl Metrics {
                 "Times that damaged files of items were replaced.",
                 &self.storage_repairs,
             ),
+            ("storage_refilled_bytes_total", "Bytes of items fetched for repairs.", &self.refilled_bytes),
         ] {
             counter(out, name, help, &unlabelled(count.load(Ordering::Relaxed)));
         }

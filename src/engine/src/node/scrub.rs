@@ -76,6 +76,11 @@ struct Stored {
 }
 
 impl State {
+    /// A pass that began while the clock was far ahead must not put off the next one for as long.
+    fn follow_clock(&mut self, now_ms: u64) {
+        self.stored.since_ms = self.stored.since_ms.min(now_ms);
+    }
+
     fn next_number(&self) -> u64 {
         self.stored.last.as_ref().map_or(1, |last| last.number + 1)
     }
@@ -178,6 +183,7 @@ async fn run(node: Node, is_first_start: bool) {
     }
     let scrubs = &node.shared.scrubs;
     loop {
+        scrubs.state().follow_clock(node.now_ms());
         let due_in_ms =
             scrubs.report().due_ms.map_or(u64::MAX, |due_ms| due_ms.saturating_sub(node.now_ms()));
         let is_requested = scrubs.state().is_requested;

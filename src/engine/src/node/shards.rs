@@ -407,7 +407,7 @@ impl Node {
                 if self.is_readable(replica) && replica.state.borrow().shard(request.stream_ms).is_some() =>
             {
                 let page = self.read_local_records(replica, request).await;
-                if replica.ensure_running().is_ok() {
+                if replica.ensure_running().is_ok() && !matches!(page, Err(Error::Damaged)) {
                     page?
                 } else {
                     self.send_to_any(request.group, request).await?

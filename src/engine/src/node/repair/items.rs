@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use watertable_core::model::format;
+use watertable_core::{model::format, partition::Span};
 use watertable_storage::{self as storage, Repair, Salvaged};
 
 use super::{FAILURES_MAX, RETRY_PAUSE, quarantine, refill};
@@ -40,16 +40,10 @@ pub(super) async fn run(node: Node) {
 async fn repair(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Result<(), String> {
     let was_damaged = node.items().is_damaged();
     if node.items().repair().has_damaged_files() {
-        let is_resting =
-            failed_salvages.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
-        if let Some(obstacle) = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed")) {
-            quarantine::stop_if_safe(node).await;
-            return Err(format!("the store cannot be repaired in place, because {obstacle}"));
+        if coming_holes(node).await?.is_none() {
+            try_to_copy(node, failed_salvages).await?;
         }
-        let salvaged = salvage(node).await;
-        let count = failed_salvages.map_or(0, |(count, _)| count);
-        *failed_salvages = salvaged.is_err().then(|| (count + 1, Instant::now()));
-        salvaged?;
+        switch_to_new_files(node).await?;
     }
     refill::refill_all(node).await?;
     if was_damaged && !node.items().is_damaged() {
@@ -57,6 +51,20 @@ async fn repair(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Re
         tracing::info!("repaired the item store");
     }
     on_store(node, |store| store.delete_replaced_files()).await
+}
+
+/// Copies all that can be read to new files, unless something speaks against that. The node then stops, if that is safe.
+async fn try_to_copy(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Result<(), String> {
+    let is_resting =
+        failed_salvages.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
+    if let Some(obstacle) = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed")) {
+        quarantine::stop_if_safe(node).await;
+        return Err(format!("the store cannot be repaired in place, because {obstacle}"));
+    }
+    let copied = copy(node).await;
+    let count = failed_salvages.map_or(0, |(count, _)| count);
+    *failed_salvages = copied.is_err().then(|| (count + 1, Instant::now()));
+    copied
 }
 
 fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
@@ -76,27 +84,68 @@ fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
     }
 }
 
-async fn salvage(node: &Node) -> Result<(), String> {
+/// Whether the damaged files take no more writes, so that those pile up in memory. A B-tree must read a page to write to it, and an
+/// LSM tree must merge its tables.
+fn is_starved(node: &Node) -> bool {
+    node.items().trouble().is_some() && node.items().is_behind()
+}
+
+async fn copy(node: &Node) -> Result<(), String> {
     let bytes = node.items().size_bytes();
     tracing::warn!(bytes, "the item store is damaged: all that can be read is copied to new files");
-    loop {
-        if node.log().is_packed() {
-            on_store(node, |store| {
-                store.cancel_salvage();
-                Ok(())
-            })
-            .await?;
-            return Err("the disk has filled up".to_owned());
+    let mut has_tried_to_stop = false;
+    while coming_holes(node).await?.is_none() {
+        let Salvaged::Partly(bytes) = step(node).await? else {
+            unreachable!("the files are switched in a step of their own");
+        };
+        if !is_starved(node) {
+            node.shared.throttle.admit(bytes).await;
+        } else if !std::mem::replace(&mut has_tried_to_stop, true) {
+            // The node will soon fail, and each restart would begin the copy again. If the node cannot stop, the copy hurries.
+            quarantine::stop_if_safe(node).await;
         }
-        let log = node.log().clone();
-        match on_store(node, move |store| store.salvage(&log.groups())).await? {
-            Salvaged::Partly(bytes) => node.shared.throttle.admit(bytes).await,
-            Salvaged::Wholly => break,
-        }
+    }
+    Ok(())
+}
+
+/// Puts the copy in use, once other replicas can refill its holes.
+///
+/// A hole is wider than its damage: it also has the items that other files of the engine keep between the same keys. The damaged
+/// files can still serve those by their keys. So they stay in use for as long as they take writes.
+async fn switch_to_new_files(node: &Node) -> Result<(), String> {
+    cancel_if_packed(node).await?;
+    let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
+    if !is_starved(node) {
+        refill::check_donors(node, &holes).await?;
+    }
+    while step(node).await? != Salvaged::Wholly {
+        tokio::task::yield_now().await;
     }
     node.shared.repairs.state().item_failures = 0;
     tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");
     Ok(())
+}
+
+async fn coming_holes(node: &Node) -> Result<Option<Vec<Span>>, String> {
+    on_store(node, |store| Ok(store.coming_holes())).await
+}
+
+async fn step(node: &Node) -> Result<Salvaged, String> {
+    cancel_if_packed(node).await?;
+    let log = node.log().clone();
+    on_store(node, move |store| store.salvage(&log.groups())).await
+}
+
+async fn cancel_if_packed(node: &Node) -> Result<(), String> {
+    if !node.log().is_packed() {
+        return Ok(());
+    }
+    let cancel = |store: &dyn Repair| {
+        store.cancel_salvage();
+        Ok(())
+    };
+    on_store(node, cancel).await?;
+    Err("the disk has filled up".to_owned())
 }
 
 /// Runs a call of the store that may wait for the disk.

@@ -133,6 +133,28 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
     result
 }
 
+/// Checks that other replicas can send all items of some ranges. Errors: why they cannot.
+pub(super) async fn check_donors(node: &Node, ranges: &[Span]) -> Result<(), String> {
+    for owner in owners(node).await.map_err(|error| error.to_string())? {
+        for part in parts_in(&owner, ranges) {
+            let mut rest = Some(part);
+            while let Some(range) = rest {
+                let request = GetStoredItems { range: range.clone(), min_index: 0 };
+                let page = fetch(node, owner.group, request).await;
+                let page = page.map_err(|reason| format!("partition {}: {reason}", owner.group))?;
+                rest = remainder(range, page.end);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What is left of a range after a page that ends here.
+fn remainder((_, to): Span, page_end: Option<Bytes>) -> Option<Span> {
+    let from = page_end.filter(|end| to.as_ref().is_none_or(|to| end < to))?;
+    Some((from, to))
+}
+
 /// The partitions that may have items in this node's store.
 async fn owners(node: &Node) -> Result<Vec<Partition>, Error> {
     // The view comes first. A parent that is hollow in it has children that are in the log and the catalog afterwards.
@@ -156,10 +178,8 @@ async fn refill(node: &Node, group: GroupId, mut rest: Span) -> Result<(), Strin
         let end = refill_page(node, group, &rest).await?;
         // The repair makes progress, however long it takes.
         node.shared.repairs.state().item_failures = 0;
-        match end {
-            Some(end) if rest.1.as_ref().is_none_or(|to| end < *to) => rest.0 = end,
-            _ => return Ok(()),
-        }
+        let Some(next) = remainder(rest, end) else { return Ok(()) };
+        rest = next;
     }
 }
 
@@ -177,7 +197,6 @@ async fn refill_page(node: &Node, group: GroupId, range: &Span) -> Result<Option
     let state = node.run_blocking(begin).await.flatten().map_err(|error| error.to_string())?;
     let request = GetStoredItems { range: range.clone(), min_index: items_index(&state) };
     let page = fetch(node, group, request).await?;
-    node.shared.throttle.admit(page.items.iter().map(|(key, value)| key.len() + value.len()).sum()).await;
 
     let mut published = replica.state.clone();
     let applied = timeout(APPLY_TIMEOUT, published.wait_for(|state| items_index(state) >= page.index)).await;
@@ -195,7 +214,12 @@ async fn fetch(node: &Node, group: GroupId, request: GetStoredItems) -> Result<S
     let mut reasons = Vec::new();
     for donor in donors(node, group) {
         match node.call(donor, group, request.clone(), Instant::now() + FETCH_TIMEOUT).await {
-            Ok(page) => return Ok(page),
+            Ok(page) => {
+                let bytes = page.items.iter().map(|(key, value)| key.len() + value.len()).sum();
+                node.metrics().record_refill(bytes);
+                node.shared.throttle.admit(bytes).await;
+                return Ok(page);
+            }
             Err(error) => reasons.push(format!("node {donor}: {error}")),
         }
     }

@@ -78,6 +78,11 @@ async fn ask_each_replica<R: PartitionRequest>(
     Err(Error::Damaged)
 }
 
+/// Whether a partition has more than one replica, so that a retry may get around damage.
+fn has_other_holders(node: &Node, group: GroupId) -> bool {
+    node.catalog().partitions.get(&group).is_some_and(|partition| partition.holders().len() > 1)
+}
+
 /// Makes one attempt on the replica of a certain node, which may be this one.
 pub(in crate::node) async fn ask_replica<R: PartitionRequest>(
     node: &Node,
@@ -160,6 +165,8 @@ impl Node {
             };
             match result {
                 Ok(response) => return Ok(response),
+                // No retry helps, and clients must not take lasting damage for overload.
+                Err(Error::Damaged) if !has_other_holders(self, group) => return Err(Error::Internal),
                 // A damaged leader is about to hand its leadership over.
                 Err(error) => attempts.on_failure(error.or_unavailable(), Instant::now())?,
             }

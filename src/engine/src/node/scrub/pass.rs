@@ -52,11 +52,13 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
 
 async fn verify_log(node: &Node, is_urgent: bool) {
     let scrubs = &node.shared.scrubs;
-    for sequence in node.log().segments() {
+    // The newest segments come first, because they are not full yet, and so correct the estimate of the total.
+    for sequence in node.log().segments().into_iter().rev() {
         let log = node.log().clone();
         let Ok(inspection) = node.environment().blocking(move || log.inspect(sequence)).await else { return };
         scrubs.update(|pass| {
             pass.read_bytes += inspection.bytes;
+            pass.total_bytes = pass.total_bytes.saturating_sub(inspection.unused_bytes);
             pass.damaged_files += u64::from(inspection.damage.is_some());
         });
         scrubs.throttle(is_urgent).admit(inspection.bytes as usize).await;
