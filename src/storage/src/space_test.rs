@@ -250,7 +250,8 @@ fn damage_in_removed_items_does_not_cost_the_others() {
     let removed = [span(&[REMOVED[0].0 as u8], Some(&[REMOVED[1].0 as u8]))];
     store.remove_begin(REMOVED[0], &removed).unwrap();
     drop(store);
-    let table = directory.path().join("engine/keyspaces/1/tables/0");
+    let tables = std::fs::read_dir(directory.path().join("engine/keyspaces/1/tables")).unwrap();
+    let table = tables.map(|entry| entry.unwrap().path()).min().unwrap();
     let mut bytes = std::fs::read(&table).unwrap();
     bytes[50 * ITEM_BYTES as usize] ^= 1;
     std::fs::write(table, bytes).unwrap();

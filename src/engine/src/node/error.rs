@@ -122,7 +122,7 @@ pub fn cancellation_code(reason: Option<&CancelReason>) -> &'static str {
 impl Error {
     /// Whether the request certainly did not happen, and trying again may help.
     pub fn is_unavailable(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded | Self::Moved)
+        matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded | Self::Moved | Self::Damaged)
     }
 
     /// Logs an error, and returns [`Self::Internal`], which has no details.

@@ -448,10 +448,15 @@ fn check_lost_ends(log: &Log, catalog: &Catalog) -> Result<(), StartError> {
         let replicas =
             catalog.partitions.get(&group).map_or(catalog.nodes.len(), |partition| partition.holders().len());
         if let Some(end) = log.lost_end(group).filter(|_| replicas < REPLICAS) {
+            let advice = if catalog.nodes.len() > 1 {
+                "Recover the cluster on another node, if that is intact"
+            } else {
+                "To go on without them, run `watertable recover`"
+            };
             return Err(StartError::Incompatible(format!(
                 "the last write to the log is damaged or missing, with entries of group {group} up to index {}. They may have \
-                 been acknowledged, and there are too few other replicas to get them from. To go on without them, run \
-                 `watertable recover`: see \"Corruption\" in docs/recovery.md",
+                 been acknowledged, and there are too few other replicas to get them from. {advice}: see \"Corruption\" in \
+                 docs/recovery.md",
                 end.index
             )));
         }
@@ -533,13 +538,18 @@ async fn catch_up_catalog(node: Node) {
     }
 }
 
+/// A node that is started without a zone keeps the one that it had.
+fn has_new_zone(member: &watertable_core::catalog::Node, zone: &str) -> bool {
+    !zone.is_empty() && member.zone != zone
+}
+
 /// Reports this node's address, its zone and the newest format it knows to the catalog, if they have changed.
 async fn announce(node: Node, zone: String, format: u8) {
     let mut catalog: watch::Receiver<Arc<Catalog>> = node.shared.catalog.clone();
     loop {
         let (me, known) = (node.id(), catalog.borrow_and_update().clone());
         let command = match known.nodes.get(&me) {
-            Some(member) if member.address != node.address() || member.zone != zone => {
+            Some(member) if member.address != node.address() || has_new_zone(member, &zone) => {
                 Command::Move { node: me, address: node.address().to_owned(), zone: zone.clone() }
             }
             Some(_) if known.formats.get(&me) != Some(&format) => Command::SetNodeFormat { node: me, format },

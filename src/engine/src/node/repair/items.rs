@@ -15,6 +15,8 @@ const SPARE_BYTES: u64 = 512 * 1024 * 1024;
 const SALVAGES_MAX: u32 = 3;
 const SALVAGE_PAUSE: Duration = Duration::from_secs(600);
 
+const SWITCH_PAUSE: Duration = Duration::from_millis(500);
+
 /// Repairs the store until the node stops.
 pub(super) async fn run(node: Node) {
     // Until the node is ready, its catalog may lack the partitions whose only replica is here.
@@ -119,7 +121,8 @@ async fn switch_to_new_files(node: &Node) -> Result<(), String> {
         refill::check_donors(node, &holes).await?;
     }
     while step(node).await? != Salvaged::Wholly {
-        tokio::task::yield_now().await;
+        // A flush was under way. Each try holds up reads for a moment.
+        tokio::time::sleep(SWITCH_PAUSE).await;
     }
     node.shared.repairs.state().item_failures = 0;
     tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");

@@ -70,6 +70,9 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
             timeout(left, execution).await.unwrap_or(Err(Error::Unknown))
         }
     };
+    // Older versions cannot decode the error `Damaged`.
+    let is_mixed = || node.catalog().format < format::REPAIRS;
+    let result = result.map_err(|error| if is_mixed() { error.or_unavailable() } else { error });
     let written = is_write.then(|| node.running_replica(group)).flatten();
     Ok(CallResponse {
         result: result.unwrap_or_else(encode_error),

@@ -32,6 +32,8 @@ const DIGESTS_MAX: usize = 64;
 const STEP_BYTES: usize = 256 * 1024;
 /// Each key counts for so many more bytes against the rate, because small items cost more time for each byte.
 const KEY_COST_BYTES: usize = 64;
+/// A digest goes on at the fast rate once the store has grown by this much.
+const GROWTH_BYTES: u64 = 64 * 1024 * 1024;
 /// An older entry is being replayed after a restart, and nobody waits for its digest; ms.
 const AGE_MS_MAX: u64 = 600_000;
 
@@ -115,12 +117,19 @@ async fn compute(node: &Node, request: DigestRequest) -> DigestState {
     if request.now_ms + AGE_MS_MAX < node.now_ms() {
         return DigestState::Missing;
     }
+    let bytes_at_start = node.items().size_bytes();
     let mut hasher = Box::new(Xxh3Default::new());
     for (first, end) in request.ranges {
         let mut from = Some(Bound::Included(first));
         while let Some(start) = from {
             if scrubs.digests.state(request.group, request.index).is_none() {
                 return DigestState::Missing; // a later entry has asked for another digest
+            }
+            // The store reuses no space while the view is open.
+            let grown_bytes = node.items().size_bytes().saturating_sub(bytes_at_start);
+            let has_grown = grown_bytes > GROWTH_BYTES;
+            if has_grown && node.log().free_bytes() < grown_bytes {
+                return DigestState::Missing;
             }
             let view = request.view.clone();
             let end = end.clone();
@@ -137,7 +146,7 @@ async fn compute(node: &Node, request: DigestRequest) -> DigestState {
             };
             from = last.map(Bound::Excluded);
             if cost > 0 {
-                scrubs.throttle(request.is_urgent).admit(cost).await;
+                scrubs.throttle(request.is_urgent || has_grown).admit(cost).await;
             }
         }
     }

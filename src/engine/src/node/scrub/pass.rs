@@ -116,7 +116,12 @@ async fn check_partition(node: &Node, group: GroupId, is_urgent: bool) -> Vec<Gr
         }
         sleep(RETRY_PAUSE).await;
     }
-    node.shared.scrubs.update(|pass| pass.unchecked.extend([group]));
+    // Only a complete comparison clears a partition of that.
+    let was_undecided = node.shared.scrubs.report().last.is_some_and(|last| last.undecided.contains(&group));
+    node.shared.scrubs.update(|pass| {
+        pass.unchecked.insert(group);
+        pass.undecided.extend(was_undecided.then_some(group));
+    });
     Vec::new()
 }
 
