@@ -218,7 +218,10 @@ def wait_for_witness(node, item):
 
     def is_witnessed():
         # src/log/src/witness.rs has the layout. The record of the stream lane follows that of the plain lane.
-        content = (node.data / "log/witness").read_bytes()
+        witness = node.data / "log/witness"
+        content = witness.read_bytes() if witness.exists() else b""
+        if not content:
+            return False
         lane = struct.Struct("<QQQI")
         *_, groups_bytes = lane.unpack_from(content, 8)
         sequence, _, end, _ = lane.unpack_from(content, 8 + lane.size + groups_bytes)

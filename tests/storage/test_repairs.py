@@ -280,10 +280,12 @@ def test_a_follower_whose_last_write_is_damaged_catches_up(tmp_path):
         flip_bit(*find_in_log(sick, last))
 
         sick.restart()
-        assert "the last write to the log was synced, but is damaged or missing" in sick.log()
         # No new write comes, and the leader believes that this follower has all entries.
+        wait_for_copies(nodes, "orders", [*earlier, last])
+        # Without optimizations, a leader that does not expect this panics, and its successor hides the fault.
+        assert "panicked" not in leader.log()
+        assert "the last write to the log was synced, but is damaged or missing" in sick.log()
         sick.wait(lambda: not metric(sick, "log_lost_ends"))
-        wait_for_copies([sick], "orders", [*earlier, last])
 
         # From now on, each write needs this follower.
         third.kill()
