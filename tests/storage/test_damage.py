@@ -17,6 +17,7 @@ from damage import (
     wait_for_cuts,
     wait_for_repair,
     wait_until_well,
+    without_retries,
 )
 from harness.nodes import until
 from harness.served import Served, cluster, fails, items, run
@@ -178,7 +179,8 @@ def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
     with behind.again():
         assert behind.scan("kept", ConsistentRead=True) == KEPT
         # The item would be hidden with the damaged ones.
-        run("item", "put", "bad", '{"id": "new"}', "--endpoint", behind.address, "--timeout", "5s", code=3)
+        with fails("ThrottlingException", "unavailable"):
+            without_retries(behind).put_item(TableName="bad", Item=items("new")[0])
 
 
 def test_recover_keeps_a_condemned_store_until_new_nodes_have_its_items(tmp_path):

@@ -30,7 +30,7 @@ from damage import (
     without_retries,
 )
 from harness.nodes import until
-from harness.served import STREAM, cluster, run
+from harness.served import STREAM, cluster, fails
 from test_storage import metric
 
 
@@ -313,7 +313,8 @@ def test_a_follower_that_has_lost_an_acknowledged_write_elects_no_leader_without
         for node in sick, behind:
             node.wait(node.is_ready)
         assert metric(sick, "log_lost_ends") == 1
-        run("item", "scan", "orders", "--endpoint", sick.address, "--timeout", "5s", code=3)
+        with fails("ThrottlingException", "unavailable"):
+            without_retries(sick).scan(TableName="orders", ConsistentRead=True)
 
         leader.restart()
         assert sick.scan("orders", ConsistentRead=True) == [*earlier, last]

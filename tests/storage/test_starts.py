@@ -16,6 +16,7 @@ from damage import (
     store_flags,
     wait_for_witness,
 )
+from harness.nodes import until
 from harness.served import STREAM, Served, run
 
 WRITTEN = random_items(20)
@@ -34,7 +35,7 @@ def refusal(node):
     node.log_file.unlink()
     node.start()
     try:
-        node.wait(lambda: node.process.poll() is not None or node.is_ready())
+        until("the node ends or is ready", lambda: node.process.poll() is not None or node.is_ready())
         assert node.process.poll() == 1, "the node has started"
     finally:
         node.kill()
