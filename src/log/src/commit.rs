@@ -53,8 +53,9 @@ impl Writer {
 
     fn tell_witness(&mut self, lane: Lane, changed: &[GroupId]) {
         let Some((sequence, bytes)) = self.lanes[lane as usize].synced.take() else { return };
-        let state = |group: &GroupId| Some((*group, self.groups.get(group)?.hard.clone()));
-        let groups = changed.iter().filter_map(state).collect();
+        // A group that was removed has the empty state.
+        let state = |group| self.groups.get(group).map(|durable| durable.hard.clone()).unwrap_or_default();
+        let groups = changed.iter().map(|group| (*group, state(group))).collect();
         self.shared.witness.note(lane, SyncedWrite { sequence, bytes, groups });
     }
 

@@ -298,8 +298,9 @@ impl Log {
         );
         let locked = prepare_dirs(&*files, &dir)?;
         let keeper = Keeper::open(&*files, &dir, &options)?;
-        let recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
+        let mut recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
         let witness = Witness::open(&*files, &dir, &recovered)?;
+        let redone = std::mem::take(&mut recovered.redone);
         let cells = recovered.groups.iter().map(|(group, durable)| (*group, durable.cell.clone())).collect();
         let shared = Arc::new(Shared {
             files,
@@ -329,13 +330,17 @@ impl Log {
             inline = Some(Mutex::new(writer));
             while shared.keeper.step(&shared) {}
         }
-        Ok(Self(Arc::new(Inner {
+        let log = Self(Arc::new(Inner {
             shared,
             inline,
             awaited: AtomicBool::new(false),
             threads: Mutex::new(threads),
             lock: Mutex::new(Some(locked)),
-        })))
+        }));
+        for (group, action) in redone {
+            log.write_again(group, action);
+        }
+        Ok(log)
     }
 
     /// All groups, by id.

@@ -23,12 +23,14 @@ use super::{
     files::Files,
     frame::{Head, Kind},
     group::{Cell, Hard},
+    queue::Action,
     run::{FrameAt, Frames, Index, Run},
     scan::{Scan, Scanned, scan},
     segment::{
         self, HEADER_BYTES, Header, Lane, SealedRun, Segment, TRAILER_BYTES, decode_checkpoint, lane_dir,
         sequence_of,
     },
+    witness::states_after_lost_writes,
     writer::{Active, Durable, Live},
 };
 
@@ -41,6 +43,8 @@ pub(super) struct Recovered {
     pub suspects: Vec<u64>,
     /// For each lane, the sequence of its last segment and the end of that segment's frames; zeros if it has none.
     pub ends: [(u64, u64); 2],
+    /// The trims and truncations of a damaged last write that `groups` already reflect. They must be written again.
+    pub redone: Vec<(GroupId, Action)>,
     /// Number of the next frame.
     pub number: u64,
     /// Life of this process.
@@ -86,8 +90,18 @@ pub(super) fn recover(
             live.insert(segment.sequence, Live { segment: segment.clone(), runs: 0, sealed, has_data: true });
         }
     }
-    for (group, hard) in hard {
+    let ends = lanes.each_ref().map(|lane| {
+        let last = lane.segments.last().zip(lane.scan.as_ref());
+        last.map_or((0, 0), |(found, scan)| (found.segment.sequence, scan.end))
+    });
+    let lost_states = states_after_lost_writes(files, dir, ends);
+    let mut redone = Vec::new();
+    for (group, mut hard) in hard {
         let mut index = indexes.remove(&group).unwrap_or_default();
+        if let Some(lost) = lost_states.get(&group) {
+            let actions = drop_freed_entries(&mut hard, &mut index, lost);
+            redone.extend(actions.into_iter().map(|action| (group, action)));
+        }
         index.clip(hard.floor, hard.last).map_err(|missing| lost(dir, group, missing))?;
         for run in index.runs() {
             live.get_mut(&run.segment.sequence).expect("a run is in a segment found").runs += 1;
@@ -99,12 +113,28 @@ pub(super) fn recover(
     let number = lanes.iter().flat_map(numbers).max().unwrap_or(0);
     let sequence = live.last_key_value().map_or(1, |(sequence, _)| sequence + 1);
     let suspects = lanes.iter().flat_map(|lane| suspects(lane, &groups)).collect();
-    let ends = lanes.each_ref().map(|lane| {
-        let last = lane.segments.last().zip(lane.scan.as_ref());
-        last.map_or((0, 0), |(found, scan)| (found.segment.sequence, scan.end))
-    });
     let actives = lanes.map(|lane| active(lane, &groups));
-    Ok(Recovered { groups, actives, live, suspects, ends, number, life, sequence })
+    Ok(Recovered { groups, actives, live, suspects, ends, redone, number, life, sequence })
+}
+
+/// A write that is lost may have trimmed, truncated or removed a group, and the entries that it freed may be gone by now. This
+/// drops those entries again, and returns what it has done. `lost`: the group's state after that write. If the group ends up
+/// shorter than that, the witness reports a lost end.
+fn drop_freed_entries(hard: &mut Hard, index: &mut Index, lost: &Hard) -> Vec<Action> {
+    let mut actions = Vec::new();
+    if index.clip(hard.floor, hard.last).is_err()
+        && let Some(floor) = lost.floor.filter(|floor| Some(*floor) > hard.floor)
+    {
+        hard.floor = Some(floor);
+        hard.last = hard.last.filter(|last| last.index >= floor.index).or(Some(floor));
+        actions.push(Action::Floor(floor));
+    }
+    if let Err(missing) = index.clip(hard.floor, hard.last) {
+        let last_run = index.runs().iter().rfind(|run| run.first < missing);
+        hard.last = last_run.map(|run| Position::new(run.term, missing - 1)).or(hard.floor);
+        actions.push(Action::Truncate { after: hard.last });
+    }
+    actions
 }
 
 /// The segments of a lane that may hold leftovers. Only an unsealed segment was read far enough to rule that out.

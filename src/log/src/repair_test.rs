@@ -112,6 +112,47 @@ fn a_damaged_last_write_is_remembered_until_the_group_has_it_again() {
 }
 
 #[test]
+fn a_damaged_last_write_that_had_freed_segments_is_made_again() {
+    let disk = MemoryFiles::new();
+    let log = filled(&disk, small());
+    let floor = Position::new(1, COUNT - 5);
+    let segments_before = segments(&disk, "plain").len();
+    ask(|done| log.trim(G, floor, done)).unwrap();
+    log.close();
+    assert!(segments(&disk, "plain").len() < segments_before);
+    let last = segments(&disk, "plain").pop().unwrap();
+    disk.flip(&last, last_written(&disk, &last)).unwrap();
+
+    for end in [COUNT, COUNT + 1] {
+        let log = opened(&disk);
+        assert_eq!(log.state(G).unwrap().floor, Some(floor));
+        assert_eq!(indexes(&log, G, floor.index + 1), Vec::from_iter(floor.index + 1..end));
+        append(&log, G, 1, end..end + 1).unwrap();
+        log.close();
+    }
+}
+
+#[test]
+fn a_damaged_last_write_that_had_truncated_or_removed_a_group_leaves_a_shorter_log() {
+    for removes in [false, true] {
+        let disk = MemoryFiles::new();
+        let log = filled(&disk, small());
+        let after = Some(Position::new(1, 3));
+        ask(|done| if removes { log.remove(G, done) } else { log.truncate(G, after, done) }).unwrap();
+        log.close();
+        let last = segments(&disk, "plain").pop().unwrap();
+        disk.flip(&last, last_written(&disk, &last)).unwrap();
+
+        let log = opened(&disk);
+        let end = indexes(&log, G, 0).len() as u64;
+        assert!(if removes { end == 0 } else { (4..COUNT).contains(&end) }, "{end}");
+        append(&log, G, 2, end..end + 1).unwrap();
+        log.close();
+        assert_eq!(indexes(&opened(&disk), G, 0), Vec::from_iter(0..=end));
+    }
+}
+
+#[test]
 fn a_log_that_has_lost_more_than_its_last_write_says_so_at_every_start() {
     let shorten = |disk: &MemoryFiles, last: &Path| {
         disk.open(last).unwrap().set_length(last_written(disk, last) - 400).unwrap();

@@ -124,6 +124,16 @@ impl Log {
         });
     }
 
+    /// Writes a trim or a truncation that the group already reflects in memory. That precedes all later writes of the group.
+    pub(super) fn write_again(&self, group: GroupId, action: Action) {
+        let done = Box::new(move |result: Result<(), super::Error>| {
+            if let Err(error) = result {
+                tracing::warn!(%group, %error, "could not repeat a write that the log has lost");
+            }
+        });
+        self.submit(group, false, done, |_| action);
+    }
+
     /// The floor that is on the disk. The floor in [`state`](Self::state) includes trims that a full disk may still refuse.
     pub fn durable_floor(&self, group: GroupId) -> Option<Position> {
         self.0.shared.cell(group)?.lock().durable_floor

@@ -166,6 +166,19 @@ impl Log {
     }
 }
 
+/// The states in which witnessed writes had left their groups, if the lanes now end within those writes.
+pub(super) fn states_after_lost_writes(
+    files: &dyn Files,
+    dir: &Path,
+    ends: [(u64, u64); 2],
+) -> BTreeMap<GroupId, Hard> {
+    let writes = read_checked(files, &dir.join(WITNESS_FILE)).and_then(decode_writes).unwrap_or_default();
+    let is_lost = |(write, (sequence, end)): &(SyncedWrite, (u64, u64))| {
+        write.sequence == *sequence && write.bytes.contains(end)
+    };
+    writes.into_iter().zip(ends).filter(is_lost).flat_map(|(write, _)| write.groups).collect()
+}
+
 fn store_lost(files: &dyn Files, dir: &Path, lost: &BTreeMap<GroupId, Hard>) -> io::Result<()> {
     let fresh = dir.join(FRESH_LOST_FILE);
     let file = files.open(&fresh).or_else(|_| files.create(&fresh))?;
