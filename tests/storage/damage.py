@@ -72,8 +72,8 @@ def wait_for_cuts(node, *tables):
     until("the logs are cut", lambda: all(map(is_cut, replicas(node, *tables))))
 
 
-def wait_for_copies(nodes, table, written):
-    """Until the nodes have applied all writes so far, and return these items."""
+def wait_until_applied(nodes, table):
+    """Until the nodes have applied all writes so far."""
     end = max(replica["lastIndex"] for replica in replicas(nodes[0], table))
 
     def have_applied():
@@ -81,6 +81,11 @@ def wait_for_copies(nodes, table, written):
         return all(applied.get(node.address, 0) >= end for node in nodes)
 
     until("the nodes have applied the writes", have_applied)
+
+
+def wait_for_copies(nodes, table, written):
+    """Until the nodes have applied all writes so far, and return these items."""
+    wait_until_applied(nodes, table)
     for node in nodes:
         assert node.scan(table) == written
 
@@ -105,10 +110,10 @@ def fill(nodes, table, count=300):
     return written
 
 
-def without_retries(node):
+def without_retries(node, service="dynamodb"):
     """A client that shows every error of the node."""
     config = botocore.config.Config(retries={"total_max_attempts": 1})
-    return boto3.client("dynamodb", endpoint_url=node.url, config=config)
+    return boto3.client(service, endpoint_url=node.url, config=config)
 
 
 # Clusters
@@ -198,6 +203,13 @@ def damage_items(node, fraction=0.5):
     flip_bit(file, offset_among_items(file, fraction))
 
 
+def damage_item(node, item):
+    """Flips one bit in the text of one of the `random_items`, in the table of fjall that has it on a stopped node."""
+    part = item["text"]["S"][500:520].encode()
+    [file] = (file for file in node.data.glob("items/fjall/keyspaces/1/tables/*") if part in file.read_bytes())
+    flip_bit(file, file.read_bytes().index(part))
+
+
 def stream_segments(node):
     """The files of the log that have the entries of tables with streams, oldest first."""
     return sorted(node.data.glob("log/stream/*.segment"))
@@ -279,8 +291,12 @@ class BadDisk:
         (self.folder / "free").write_text(str(NO_ROOM_BYTES))
 
     @contextlib.contextmanager
-    def holding_repairs(self):
-        """Meanwhile, the new files of a repair cannot be synced, so the store stays damaged."""
-        (self.folder / "hold").write_text("/items/fjall.1")
+    def holding_syncs(self, path):
+        """Meanwhile, the files that have this in their paths cannot be synced."""
+        (self.folder / "hold").write_text(path)
         yield
         (self.folder / "hold").unlink()
+
+    def holding_repairs(self, engine="fjall"):
+        """Meanwhile, the new files of a repair cannot be synced, so the store stays damaged."""
+        return self.holding_syncs(f"/items/{engine}.1")

@@ -117,6 +117,18 @@ def test_an_update_that_is_the_first_to_meet_a_bad_block_succeeds(tmp_path):
         leader.run("cluster", "scrub")
 
 
+def test_a_repair_of_one_bad_block_fetches_a_small_part_of_the_partition(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = fill(nodes, "orders")
+        sick = nodes[2]
+        with stopped(sick):
+            damage_items(sick)
+        read_until_damage_is_met(sick, "orders", written)
+        wait_for_repair(sick)
+        partition_bytes = sum(len(item["text"]["S"]) for item in written)
+        assert 0 < metric(sick, "storage_refilled_bytes_total") < partition_bytes / 10
+
+
 def test_a_repair_that_is_interrupted_begins_again(tmp_path):
     with cluster(tmp_path / "nodes") as nodes:
         written = fill(nodes, "orders")
@@ -245,11 +257,13 @@ def test_get_records_at_the_damaged_node_returns_all_records(tmp_path):
         [shard] = leader.streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
         start = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
         iterator = leader.streams.get_shard_iterator(**start)["ShardIterator"]
+        # A retry would hide an error until the log is mended.
+        client = without_retries(leader, "dynamodbstreams")
         images = []
 
         def has_read_all():
             nonlocal iterator
-            page = leader.streams.get_records(ShardIterator=iterator)
+            page = client.get_records(ShardIterator=iterator)
             images.extend(record["dynamodb"]["NewImage"] for record in page["Records"])
             iterator = page["NextShardIterator"]
             return len(images) >= len(written)

@@ -351,7 +351,7 @@ UNITS = [
         ("tests/history", "tests/sinks/requirements.txt"),
         programs=("postgres",),
     ),
-    *parts("storage", ["storage", "damage", "starts", "repairs", "scrubs"], tags=(WAITS,)),
+    *parts("storage", ["storage", "damage", "starts", "repairs", "scrubs", "last_resorts"], tags=(WAITS,)),
     *parts("power", ["disk", "writes"], programs=("cc",)),
     *parts("power", ["first_start", "restart"], tags=(WAITS,), programs=("cc",)),
     *sinks(),

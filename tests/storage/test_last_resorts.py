@@ -1,0 +1,201 @@
+"""What is left when a repair cannot end: reads by key, a rebuilt store, and `watertable recover`."""
+
+import contextlib
+import json
+import subprocess
+
+from damage import (
+    BadDisk,
+    damage_item,
+    damage_items,
+    falsify,
+    fill,
+    find_in_log,
+    findings,
+    flip_bit,
+    preferred_leader,
+    put_all,
+    quarantined,
+    random_items,
+    stop,
+    stopped,
+    store_flags,
+    wait_for_copies,
+    wait_until_applied,
+    wait_until_well,
+    without_retries,
+)
+from harness.nodes import until
+from harness.served import PROGRAM, STREAM, Served, cluster, items, run
+from test_scrubs import wait_for_wrong_item
+from test_starts import WRITTEN, refusal, stopped_node
+from test_storage import metric
+
+
+def large_items(count):
+    """Items of 400 KB, which sort after the `random_items`."""
+    return items(*(f"large {number:04}" for number in range(count)), text="x" * 400_000)
+
+
+def overwrite_in_new_file(nodes, written, ids):
+    """Gives some items of the table `orders` new texts, and returns all items. The next stop writes a file of those."""
+    # The earlier writes go to a file of their own.
+    with stopped(*nodes):
+        pass
+    newer = [item for item in random_items(len(written)) if item["id"] in ids]
+    put_all(nodes[0], "orders", newer)
+    written = sorted(newer + [item for item in written if item["id"] not in ids], key=lambda item: item["id"]["S"])
+    wait_for_copies(nodes, "orders", written)
+    return written
+
+
+def test_items_are_read_by_key_while_all_replicas_are_damaged_in_one_range(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = fill(nodes, "orders")
+        # A scan returns the items in the order of their stored keys.
+        ids = [item["id"] for item in nodes[0].db.scan(TableName="orders")["Items"]]
+        # A block of a small file has few items, but many items of the large file lie between those.
+        written = overwrite_in_new_file(nodes, written, ids[0::15])
+        written = overwrite_in_new_file(nodes, written, ids[2::15])
+        with stopped(*nodes):
+            # These are neighbours, and each is in another of the three files.
+            for node, id in zip(nodes, ids[150:153], strict=True):
+                damage_item(node, next(item for item in written if item["id"] == id))
+
+        nodes[0].run("cluster", "scrub", code=1)
+        for node in nodes:
+            node.wait(lambda node=node: has_tried_to_repair(node))
+        until("the status reports a problem", lambda: "may be unreadable" in findings(nodes[0])["critical"])
+        for node in nodes:
+            client = without_retries(node)
+            for item in written:
+                assert client.get_item(TableName="orders", Key={"id": item["id"]})["Item"] == item
+
+
+def has_tried_to_repair(node):
+    return "could not repair the item store" in node.log() or metric(node, "storage_repairs_total")
+
+
+def test_a_node_whose_damaged_files_take_no_more_writes_stops_once_and_is_rebuilt(tmp_path):
+    with cluster(tmp_path / "nodes", *store_flags("encrypted", tmp_path)) as nodes:
+        written = fill(nodes, "orders")
+        leader = preferred_leader(nodes, "orders")
+        sick = next(node for node in nodes if node is not leader)
+        disk = BadDisk(sick)
+        with stopped(sick):
+            damage_items(sick)
+
+        # The copy lasts longer than the node can keep the writes in its memory, as that of a large store does.
+        with disk.holding_repairs("redb"):
+            # A B-tree must read the bad page to overwrite its items. It takes no writes after that has failed.
+            written = random_items(len(written))
+            put_all(leader, "orders", written)
+            sick.wait(lambda: metric(sick, "storage_damaged"))
+            # The store counts as behind from 96 MiB on.
+            large = large_items(270)
+            put_all(leader, "orders", large)
+            wait_until_applied([sick], "orders")
+        assert until("the node stops", sick.process.poll) == 1
+        assert "start the node again, and it is rebuilt" in sick.log()
+
+        sick.restart()
+        assert quarantined(sick)
+        wait_until_well(sick)
+        wait_for_copies([sick], "orders", written + large)
+        assert not metric(sick, "storage_damaged")
+
+
+@contextlib.contextmanager
+def scrubbing(node):
+    """Starts a scrub, and does not wait for its end."""
+    with subprocess.Popen([PROGRAM, "cluster", "scrub", "--endpoint", node.address]) as command:
+        try:
+            yield
+        finally:
+            command.kill()
+
+
+def test_recover_continues_with_a_node_whose_repair_has_not_ended(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        *lost, survivor = nodes
+        nodes[0].create(WRITTEN, TableName="other")
+        nodes[0].create(WRITTEN, TableName="orders", StreamSpecification=STREAM)
+        large = large_items(50)
+        put_all(nodes[0], "orders", large)
+        wait_for_copies([survivor], "other", WRITTEN)
+        wait_for_copies([survivor], "orders", WRITTEN + large)
+        disk = BadDisk(survivor)
+        with stopped(survivor):
+            falsify(survivor, WRITTEN[5], "!")
+            # At this rate, it takes 20 s to fetch the partition again.
+            survivor.again("--move-rate-mib", 1, "--scrub-rate-mib", 64)
+        wait_until_well(nodes[0])
+        wait_for_wrong_item(survivor, "!")
+        # No refill begins during a flush. So the partition's locks, which a recovery reads, stay in the hole, too.
+        with disk.holding_syncs("/items/"), scrubbing(lost[0]):
+            survivor.wait(lambda: metric(survivor, "storage_damaged"))
+            for node in lost:
+                node.kill()
+        stop(survivor)
+
+        # Without --yes, the command only shows what it would do.
+        said = run("recover", "--data", survivor.data, code=2)
+        assert "The repair of orders has not ended" in said
+        assert "The repair of other" not in said
+        recovered = json.loads(run("recover", "--data", survivor.data, "--yes", "--output", "json"))
+        assert recovered["incompleteTables"] == ["orders"]
+
+        survivor.restart()
+        assert survivor.scan("other", ConsistentRead=True) == WRITTEN
+        # The wrong item may be left. It can be written again, and the others are as they were.
+        survivor.db.put_item(TableName="orders", Item=WRITTEN[5])
+        assert survivor.scan("orders", ConsistentRead=True) == WRITTEN + large
+        assert not metric(survivor, "storage_damaged")
+
+
+# The log of a single node
+
+
+@contextlib.contextmanager
+def losing_end_of_log(node):
+    """Stops the node afterwards. Its stores then have the changes since now, but the log of its catalog has not."""
+    segment = max(node.data.glob("log/plain/*.segment"))
+    before = segment.read_bytes()
+    yield
+    stop(node)
+    segment.write_bytes(before.ljust(segment.stat().st_size, b"\0"))
+
+
+def recover_and_check(node):
+    """One `recover` is enough: the node starts, has its table `orders`, and its catalog takes changes."""
+    assert "the log has lost its end" in refusal(node)
+    run("recover", "--data", node.data, "--yes")
+    node.restart()
+    assert node.scan("orders", ConsistentRead=True) == WRITTEN
+    assert node.scan(node.create(WRITTEN), ConsistentRead=True) == WRITTEN
+
+
+def test_recover_continues_after_changes_of_the_catalog_are_lost_from_the_log(tmp_path):
+    with Served(tmp_path) as node:
+        node.create(WRITTEN, TableName="orders")
+        arn = node.describe("orders")["TableArn"]
+        with losing_end_of_log(node):
+            # These are more entries than a recovery appends, so all of its entries could pass for applied.
+            for number in range(8):
+                node.db.tag_resource(ResourceArn=arn, Tags=[{"Key": f"tag {number}", "Value": "lost"}])
+        recover_and_check(node)
+
+
+def test_recover_continues_after_the_whole_log_of_a_new_table_is_lost(tmp_path):
+    with Served(tmp_path) as node:
+        node.create(WRITTEN, TableName="orders")
+        with losing_end_of_log(node):
+            node.create(WRITTEN, TableName="newer")
+        recover_and_check(node)
+
+
+def test_a_node_that_refuses_a_damaged_log_says_what_to_do(tmp_path):
+    node = stopped_node(tmp_path)
+    # Later writes follow this one, so it cannot be the torn end of the log.
+    flip_bit(*find_in_log(node, WRITTEN[10]))
+    assert "join the cluster as a new node" in refusal(node)
