@@ -134,6 +134,8 @@ def damaged_follower(folder):
         for number in range(200):
             first.db.put_item(TableName="bad", Item=items(str(number), text=secrets.token_hex(1000))[0])
         until("it has the items", lambda: len(behind.scan("bad")) == 200 and behind.scan("kept") == KEPT)
+        # With its whole log, the node could safely discard its store.
+        wait_for_cuts(first, "bad")
         stop(behind)
         damage_items(behind)
         for item in KEPT:
