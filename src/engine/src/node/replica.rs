@@ -38,7 +38,7 @@ use watertable_core::{
 };
 use watertable_log::Log;
 use watertable_raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls};
-use watertable_runtime::{Environment, Tasks, reached};
+use watertable_runtime::{Clock, Environment, Tasks, reached};
 use watertable_storage::Items;
 
 use self::{
@@ -59,6 +59,7 @@ const RESPONSE_PARTS_MAX: usize = 8;
 pub(super) struct Context {
     pub node: NodeId,
     pub environment: Environment,
+    pub clock: Clock,
     pub items: Arc<dyn Items>,
     pub log: Log,
     pub catalog: watch::Receiver<Arc<Catalog>>,

@@ -93,6 +93,7 @@ pub(super) async fn start_replica(
     let context = Context {
         node: node.id(),
         environment: shared.environment.clone(),
+        clock: shared.clock.clone(),
         items: shared.items.clone(),
         log: shared.log.clone(),
         catalog: shared.catalog.clone(),

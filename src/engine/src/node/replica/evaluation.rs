@@ -69,7 +69,8 @@ impl ReplicaLoop {
                         first_hash: self.range.first,
                         decision_keys: self.decision_keys(),
                         now_ms: self.term.now_ms(),
-                        clock_ms: self.context.environment.now_ms(),
+                        // A node that has started with its clock far ahead must still find the decisions of a moment ago.
+                        clock_ms: self.context.clock.certain_ms(),
                         wants_old,
                         has_locks,
                         indexes: &indexes,
