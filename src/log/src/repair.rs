@@ -8,7 +8,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{Arc, Mutex, Weak, atomic::Ordering},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -122,6 +125,8 @@ fn counting(run: &Run, frame: &FrameAt) -> Range<u64> {
 pub(super) struct Damage {
     /// By sequence. `None`: a read has failed, and the segment is not inspected yet. Else the groups that lack entries.
     segments: Mutex<BTreeMap<u64, Option<BTreeSet<GroupId>>>>,
+    /// See [`Log::is_beyond_repair`].
+    is_beyond_repair: AtomicBool,
     /// The last segment of each lane. It may have no entries, but the next start needs its checkpoint.
     pub lasts: Mutex<[Weak<Segment>; 2]>,
 }
@@ -156,6 +161,16 @@ impl Log {
     /// Whether the last inspection of some segment has found damage. Never reads the disk.
     pub fn is_damaged(&self) -> bool {
         lock(&self.0.shared.damage.segments).values().any(Option::is_some)
+    }
+
+    /// Whether the caller has found that no other node can supply the damaged entries, so that waiting for them is pointless.
+    pub fn is_beyond_repair(&self) -> bool {
+        self.0.shared.damage.is_beyond_repair.load(Ordering::Acquire)
+    }
+
+    /// Sets what [`is_beyond_repair`](Self::is_beyond_repair) returns.
+    pub fn set_beyond_repair(&self, is_beyond_repair: bool) {
+        self.0.shared.damage.is_beyond_repair.store(is_beyond_repair, Ordering::Release);
     }
 
     /// The groups of which inspections could not read some entries. Never reads the disk.

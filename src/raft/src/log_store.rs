@@ -233,7 +233,8 @@ impl LogReader {
         let mut waited = Duration::ZERO;
         loop {
             match self.read(range, bytes_max) {
-                Err(error) if is_unreadable(&error) && waited < REPAIR_TIMEOUT => {}
+                Err(error)
+                    if is_unreadable(&error) && waited < REPAIR_TIMEOUT && !self.log.is_beyond_repair() => {}
                 result => return result,
             }
             tokio::time::sleep(REPAIR_PAUSE).await;

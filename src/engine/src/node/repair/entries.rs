@@ -47,6 +47,7 @@ pub(super) async fn run(node: Node) {
             }
         }
         repairs.state().log_failures = if has_failed { failures.saturating_add(1) } else { 0 };
+        node.log().set_beyond_repair(has_failed && node.catalog().nodes.len() == 1);
         if has_failed {
             // Each attempt reads the whole segment, and its entries may be missing everywhere for good.
             tokio::time::sleep(RETRY_PAUSE * failures.saturating_sub(FAILURES_MAX).clamp(1, 30)).await;
