@@ -1,7 +1,7 @@
 //! Lasting damage on the disks of machines. Nothing here ends by itself: only a node's repair does that.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     path::{Path, PathBuf},
     time::Duration,
@@ -29,6 +29,8 @@ pub struct Damage {
     bad_sectors: BTreeMap<Bytes, usize>,
     /// Machines that will lose the end of their log as soon as possible, each with the time for which it is down then.
     losing: BTreeMap<usize, Duration>,
+    /// The writes that were lost: the machine, the segment, and where the write ended.
+    lost_writes: BTreeSet<(usize, PathBuf, u64)>,
     /// The item that differs silently, if one does.
     pub falsified: Option<Falsified>,
 }
@@ -92,6 +94,10 @@ impl World {
             else {
                 continue;
             };
+            // After a loss, the file names the lost write for a moment, although other writes have taken its place.
+            if !self.damage.lost_writes.insert((number, path.clone(), write.end)) {
+                continue;
+            }
             self.damage.losing.remove(&number);
             tracing::info!(node = machine.name, ?path, ?write, "the last write to the log is damaged");
             marks.hit("path: a log lost its end");

@@ -3,10 +3,10 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use watertable_core::model::id::Position;
+use watertable_core::model::id::{GroupId, Position};
 
 use super::{
-    Erasure, Files, Log, MemoryFiles, Options, Patches,
+    Erasure, Files, Lane, Log, MemoryFiles, Options, Patches,
     crash_test::{encryption, small},
     log_test::{G, append, ask, indexes, opened, segments},
 };
@@ -109,6 +109,26 @@ fn a_damaged_last_write_is_remembered_until_the_group_has_it_again() {
     assert_eq!(log.lost_end(G), Some(Position::new(1, COUNT - 1)));
     append(&log, G, 1, COUNT - 1..COUNT).unwrap();
     assert_eq!(log.lost_end(G), None);
+}
+
+#[test]
+fn the_last_write_of_an_idle_lane_stays_known_across_starts() {
+    let disk = MemoryFiles::new();
+    let log = opened(&disk);
+    let idle = GroupId(1);
+    ask(|done| log.set_lane(G, Lane::Stream, done)).unwrap();
+    append(&log, G, 1, 0..2).unwrap();
+    append(&log, idle, 1, 0..2).unwrap();
+    log.close();
+    let log = opened(&disk);
+    append(&log, G, 1, 2..4).unwrap();
+    log.close();
+    let last = segments(&disk, "plain").pop().unwrap();
+    disk.flip(&last, last_written(&disk, &last)).unwrap();
+
+    let log = opened(&disk);
+    assert!(log.unknown_loss().is_none());
+    assert_eq!(log.lost_end(idle), Some(Position::new(1, 1)));
 }
 
 #[test]

@@ -78,7 +78,12 @@ impl Witness {
         for (lane, write) in Lane::ALL.into_iter().zip(witnessed) {
             let (sequence, end) = recovered.ends[lane as usize];
             state.writes[lane as usize] = SyncedWrite { sequence, bytes: end..end, groups: BTreeMap::new() };
-            if (sequence, end) >= (write.sequence, write.bytes.end) {
+            if (sequence, end) == (write.sequence, write.bytes.end) {
+                // This stays the lane's last write for as long as the lane is idle.
+                state.writes[lane as usize] = write;
+                continue;
+            }
+            if (sequence, end) > (write.sequence, write.bytes.end) {
                 continue;
             }
             let file = lane_dir(dir, lane).join(file_name(write.sequence));
