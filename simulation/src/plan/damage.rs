@@ -7,7 +7,7 @@ use crate::entropy::Random;
 const IDS: u64 = 24;
 
 impl Plan {
-    /// The seeds take the kinds of damage in turn, in pairs, because half of all seeds have encryption.
+    /// Each kind of damage gets two consecutive seeds, because only even seeds have encryption.
     pub(super) fn damage(seed: u64) -> Self {
         let mut random = Random::new(seed, "damage");
         let trims = random.percent(30);

@@ -239,7 +239,7 @@ impl Redb {
         if !self.settings.has_failed_read.swap(false, Ordering::AcqRel) || has_failed_write {
             return;
         }
-        // Only a database that has given up is sure never to touch the file again.
+        // Only a database that has failed for good is sure never to touch the file again.
         let begun = writer.database.begin_write().map(drop).map_err(::redb::Error::from);
         if !matches!(begun, Err(::redb::Error::PreviousIo)) {
             return;

@@ -114,7 +114,7 @@ impl Catalog {
     ) -> bool {
         // The removal of an absent node would cancel the one under way.
         let is_removal_under_way = !self.leaving.is_empty();
-        // Only an operator may give up the backups in a node's data directory.
+        // Only an operator may discard the backups in a node's data directory.
         let has_backups = self.archive.home == Some(node) && self.archive.has_own_records();
         absent.contains(&node)
             && !is_removal_under_way

@@ -39,7 +39,7 @@ pub struct NodeReport {
     /// How it fares with repairs.
     #[serde(default)]
     pub repair: RepairReport,
-    /// Its scrubs.
+    /// The node's last scrub, and the one that is under way.
     #[serde(default)]
     pub scrub: ScrubReport,
     /// When its certificate for clients expires, ms since 1970.

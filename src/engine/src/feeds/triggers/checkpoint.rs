@@ -43,8 +43,9 @@ pub(super) async fn claim(node: &Node, id: TriggerId, shard: ShardKey) -> Result
 /// The start of the current [`CHECKPOINT_DELAY`] interval, by the clock. All triggers of a partition store their
 /// progress in the same rhythm, so that it shares one log entry.
 pub(super) fn tick(node: &Node) -> Instant {
-    let (now, since) = (Instant::now(), node.certain_ms() % CHECKPOINT_DELAY.as_millis() as u64);
-    now.checked_sub(Duration::from_millis(since)).unwrap_or(now)
+    let now = Instant::now();
+    let since_tick_ms = node.certain_ms() % CHECKPOINT_DELAY.as_millis() as u64;
+    now.checked_sub(Duration::from_millis(since_tick_ms)).unwrap_or(now)
 }
 
 /// Stores the progress of a trigger. A finished shard is also reported to the catalog, even if the log rejects the
@@ -103,7 +104,8 @@ mod tests {
     fn a_checkpoint_does_not_cause_another_one() {
         let at = |index| LaneProgress::at(Some(Cursor { index, ordinal: 0 }));
         let progress = |index| ShardProgress { lanes: vec![at(index)], ..ShardProgress::default() };
-        let (stored, passed_by) = (progress(7), progress(9));
+        let stored = progress(7);
+        let passed_by = progress(9);
         assert_eq!(store_delay(&stored, &passed_by, false), None);
         assert_eq!(
             store_delay(&stored, &passed_by, true),

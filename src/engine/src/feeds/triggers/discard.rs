@@ -58,7 +58,7 @@ impl Discard {
 /// been raised while this node did not hear from it. Then this never returns, and the delivery starts again.
 async fn confirm_revision(node: &Node, id: TriggerId, revision: u64) {
     while let Err(error) = node.catch_up().await {
-        tracing::warn!(%error, trigger = %id, "old records are not given up until the catalog responds");
+        tracing::warn!(%error, trigger = %id, "old records are not discarded until the catalog responds");
         tokio::time::sleep(RETRY_DELAY).await;
     }
     if node.catalog().triggers.get(&id).is_none_or(|trigger| trigger.revision != revision) {
