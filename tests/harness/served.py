@@ -62,9 +62,9 @@ class Served(Node):
     def run(self, *words, code=0):
         return run(*words, "--endpoint", self.address, "--timeout", "30s", code=code)
 
-    def attempt(self, *words):
+    def attempt(self, *words, timeout="30s"):
         """The finished command, whatever its exit code is."""
-        command = [PROGRAM, *map(str, words), "--endpoint", self.address, "--timeout", "30s"]
+        command = [PROGRAM, *map(str, words), "--endpoint", self.address, "--timeout", timeout]
         return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
     def json(self, *words):

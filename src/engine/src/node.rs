@@ -67,6 +67,7 @@ mod scrub;
 mod shards;
 mod stall;
 mod start;
+mod unconfirmed;
 mod usage;
 
 pub use admission::Reservation;
@@ -116,3 +117,4 @@ pub(crate) use shards::timeline::check_generation;
 pub(crate) use shards::trimmer::log_retention_ms;
 pub(crate) use shards::{LOOKUPS_MAX, PAGE_BYTES, project};
 pub(crate) use start::{io_error, unreadable_catalog};
+pub(crate) use unconfirmed::Unconfirmed;

@@ -35,7 +35,7 @@ use watertable_storage::Items;
 use watertable_wire::rpc::recovered_cluster_id;
 
 use self::{replica::OfflineReplica, transactions::RecoveredCommit};
-use crate::node::{CatalogMachine, StartError, io_error, parts_in, unreadable_catalog};
+use crate::node::{CatalogMachine, StartError, Unconfirmed, io_error, parts_in, unreadable_catalog};
 pub use transactions::{PartialTransaction, TableKey, Transactions};
 
 /// A node's data directory, opened for recovery.
@@ -47,6 +47,7 @@ pub struct Recovery {
     catalog: Catalog,
     replicas: BTreeMap<GroupId, OfflineReplica>,
     incomplete_tables: Vec<TableName>,
+    unconfirmed: Unconfirmed,
 }
 
 /// What recovery would keep, and what would be lost.
@@ -119,7 +120,10 @@ impl Recovery {
                 replica.map_err(io_error("a replica cannot be read"))?.map(|it| (partition.group, it)),
             );
         }
-        Ok(Self { identity, log, items: stores.items, machine, catalog, replicas, incomplete_tables })
+        let unconfirmed = Unconfirmed::load(environment, data);
+        let unconfirmed = unconfirmed.map_err(io_error("the data directory cannot be read"))?;
+        let items = stores.items;
+        Ok(Self { identity, log, items, machine, catalog, replicas, incomplete_tables, unconfirmed })
     }
 
     fn owner(&self, partition: &Partition) -> Option<&OfflineReplica> {
@@ -183,8 +187,8 @@ impl Recovery {
         for (group, replica) in &self.replicas {
             let commits =
                 survey.commits.get(group).filter(|_| !replica.is_sealed).map_or(&[][..], Vec::as_slice);
-            let last_index = self.force_single_voter(replica, commits).await.map_err(io())?;
-            last_indexes.insert(*group, last_index);
+            let fork_index = self.force_single_voter(replica, commits).await.map_err(io())?;
+            last_indexes.insert(*group, fork_index);
             let revision = index_revisions.entry(replica.partition.table).or_default();
             *revision = replica.index_revision.max(*revision);
         }
@@ -243,8 +247,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Makes this node the only voter of a partition, and logs the decisions that it lacks. Returns the index of the last
-    /// entry that has survived.
+    /// Makes this node the only voter of a partition, and logs the decisions that it lacks. Returns the index after
+    /// which the log is forked.
     async fn force_single_voter(
         &self,
         replica: &OfflineReplica,
@@ -255,6 +259,7 @@ impl Recovery {
         let (items, log) = (self.items.clone(), self.log.clone());
         let mut machine =
             PartitionMachine::open(partition.group, partition.table, partition.range, items, log)?;
+        let applied = machine.applied().at.map_or(0, |at| at.index);
         if let Some(at) = machine.skip_to_items()? {
             log_store.restart_at(at).await?;
         }
@@ -263,9 +268,9 @@ impl Recovery {
             encoder.push_step(&[], commit.side_effects.clone());
             Proposal(encoder.finish())
         };
-        let last_index = log_store.last_index();
+        let fork_index = self.unconfirmed.fork_index(partition.group, applied, log_store.last_index());
         let proposals = |term| commits.iter().map(|commit| proposal(term, commit)).collect();
         log_store.force_single_voter(self.identity.node, proposals).await?;
-        Ok(last_index)
+        Ok(fork_index)
     }
 }

@@ -30,7 +30,8 @@ pub struct Fork {
     /// The timeline that begins here. It is about the time of the recovery, ms since 1970, and not a count: a second
     /// recovery may lose the catalog's entry of the first.
     pub timeline: Timeline,
-    /// The last entry that has survived, in each partition that was recovered.
+    /// The last entry that has survived, in each partition that was recovered. The survivor's own entries that it could not
+    /// commit as a leader do not count: they come after the fork.
     pub last_indexes: BTreeMap<GroupId, u64>,
     /// The newest group id that the surviving catalog had given out. Higher ids may be given out a second time.
     pub last_group: u64,

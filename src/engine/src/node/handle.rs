@@ -45,6 +45,7 @@ use super::{
         follow::{IndexFeeds, ServedReaders},
         unlisted::UnlistedRollovers,
     },
+    unconfirmed::Unconfirmed,
 };
 
 /// A running node. Cheap to clone.
@@ -102,6 +103,7 @@ pub(super) struct Shared {
     pub foreign_joins: ForeignJoins,
     pub lost: LostReplicas,
     pub repairs: Repairs,
+    pub unconfirmed: Unconfirmed,
     pub scrubs: Scrubs,
     /// See [`Node::is_impaired`].
     pub is_impaired: AtomicBool,

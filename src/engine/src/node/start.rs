@@ -47,6 +47,7 @@ use super::{
     },
     scrub::{self, ScrubSettings, Scrubs},
     shards::{copy::remove_spools, offload, trimmer},
+    unconfirmed::{self, Unconfirmed},
 };
 
 /// The settings of a node.
@@ -216,6 +217,8 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     secrets.save_before_start(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
+    let unconfirmed = Unconfirmed::load(&environment, &data);
+    let unconfirmed = unconfirmed.map_err(io_error("the data directory cannot be read"))?;
     let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,
@@ -262,6 +265,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         is_frozen: Default::default(),
         lost: Default::default(),
         repairs: Default::default(),
+        unconfirmed,
         scrubs: Scrubs::new(settings.scrub, settings.move_rate),
         conditions: Default::default(),
         readiness: Default::default(),
@@ -505,7 +509,9 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     let (log, environment) = (node.log().clone(), node.environment().clone());
     tasks.spawn("eraser", erasure::eraser::run(log, environment, node.shared.erase_within));
     tasks.spawn("offload", offload::run(node.clone()));
-    repair::start(node, settings.timing.heartbeat * 5 / 2);
+    let check_interval = settings.timing.heartbeat * 5 / 2;
+    tasks.spawn("unconfirmed", unconfirmed::run(node.clone(), check_interval));
+    repair::start(node, check_interval);
     scrub::start(node);
     let expelled = node.clone();
     tasks.spawn("expelled", async move {

@@ -16,7 +16,7 @@ use watertable_core::{
     },
     tree::CollectTree,
 };
-use watertable_raft::{LogStore, PartitionMachine};
+use watertable_raft::{LogStore, PartitionMachine, StateMachine};
 
 pub use self::plan::PartitionRecovery;
 use crate::node::{Error, Node};
@@ -43,10 +43,12 @@ pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Re
         node.items().clone(),
         node.log().clone(),
     )?;
+    let applied = machine.applied().at.map_or(0, |at| at.index);
     if let Some(at) = machine.skip_to_items()? {
         log_store.restart_at(at).await?;
     }
-    if !note_fork(node, group, log_store.last_index()).await {
+    let fork_index = node.shared.unconfirmed.fork_index(group, applied, log_store.last_index());
+    if !note_fork(node, group, fork_index).await {
         return Ok(false);
     }
     log_store.force_single_voter(node.id(), |_| Vec::new()).await?;
