@@ -113,6 +113,17 @@ def test_an_update_keeps_replaces_or_removes_the_certificate(table, hook, mailer
     assert [client_name(call) for call in hook.calls] == ["mailer", "renewed"]
 
 
+def test_the_certificate_does_not_follow_the_trigger_to_another_host(table, hook, mailer):
+    trigger = table.create_trigger(hook.url, *mailer.flags)
+    elsewhere = "https://127.0.0.1:1/hook"
+    assert "give it again, or remove it" in trigger.run("update", "--target", elsewhere, code=2)
+    assert trigger.describe()["target"] == hook.url
+
+    trigger.run("update", "--target", f"{hook.origin}/other")
+    trigger.run("update", "--target", elsewhere, *mailer.flags)
+    assert trigger.describe()["target"] == elsewhere
+
+
 def test_the_key_is_never_shown_or_logged(node, table, hook, mailer):
     trigger = table.create_trigger(hook.url, *mailer.flags)
     trigger.run("test")

@@ -520,7 +520,8 @@ async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<V
         Some(false) if trigger.enabled => "Disabling",
         _ => "Updating",
     };
-    let updated = triggers::change(caller, trigger, target, to, false, request.enabled).await?;
+    let credentials = triggers::GivenCredentials::default();
+    let updated = triggers::change(caller, trigger, target, to, credentials, request.enabled).await?;
     Ok(mapping_out(mappings::describe(caller, updated), Some(state)))
 }
 

@@ -220,9 +220,12 @@ async fn list(caller: &Guarded, request: v1::ListTriggersRequest) -> Result<v1::
 
 async fn update(caller: &Guarded, request: v1::UpdateTriggerRequest) -> Result<v1::Trigger, Error> {
     let v1::UpdateTriggerRequest { trigger_id, target, settings, enabled } = request;
-    let are_headers_given = settings.as_ref().is_some_and(|settings| settings.headers.is_some());
+    let credentials = triggers::GivenCredentials {
+        headers: settings.as_ref().is_some_and(|settings| settings.headers.is_some()),
+        client_certificate: settings.as_ref().is_some_and(|settings| settings.client_certificate.is_some()),
+    };
     let settings = |present| settings_in(settings, present);
-    triggers::update(caller, &trigger_id, target, enabled, are_headers_given, settings).await.map(trigger_out)
+    triggers::update(caller, &trigger_id, target, enabled, credentials, settings).await.map(trigger_out)
 }
 
 async fn delete(

@@ -103,13 +103,33 @@ pub async fn start(caller: &Guarded, new: TriggerDefinition) -> Result<Trigger, 
     Ok(trigger)
 }
 
+/// Which of a trigger's credentials an update has given anew.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GivenCredentials {
+    pub headers: bool,
+    pub client_certificate: bool,
+}
+
+/// Errors: a trigger that is moved to another host would take credentials along that the caller has not given. A key that may
+/// only update the trigger could otherwise use them at a server of its choice.
+fn check_move(settings: &Settings, given: GivenCredentials) -> Result<(), Error> {
+    let problem = if !settings.headers.is_empty() && !given.headers {
+        "the trigger has headers: for another host, give them again, or remove them"
+    } else if settings.client_certificate.is_some() && !given.client_certificate {
+        "the trigger has a client certificate: for another host, give it again, or remove it"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Invalid(problem.to_owned()))
+}
+
 /// Changes a trigger that was [found](find). `target`: the address of its function, and the name.
 pub async fn change(
     caller: &Guarded,
     trigger: Trigger,
     target: Option<(String, Option<String>)>,
     mut to: Settings,
-    are_headers_given: bool,
+    credentials: GivenCredentials,
     enabled: Option<bool>,
 ) -> Result<Trigger, Error> {
     authorize_destination(caller, &to)?;
@@ -124,11 +144,8 @@ pub async fn change(
     }
     check_complete(target.as_ref().map(|(url, _)| url), &to)?;
     let is_moved = target.as_ref().is_some_and(|(url, _)| origin_of(url) != origin_of(&trigger.target));
-    // Who may change a trigger could otherwise have its secrets sent to a server of their own.
-    if is_moved && !to.headers.is_empty() && !are_headers_given {
-        return Err(Error::Invalid(
-            "the trigger has headers: for another host, give them again, or remove them".to_owned(),
-        ));
+    if is_moved {
+        check_move(&to, credentials)?;
     }
     // Items that are still to be copied would go to the new address.
     if (target.is_some() || to.on_failure != trigger.settings.on_failure)
@@ -322,13 +339,13 @@ pub async fn update(
     text: &str,
     target: Option<String>,
     enabled: Option<bool>,
-    are_headers_given: bool,
+    credentials: GivenCredentials,
     settings: impl FnOnce(Settings) -> Result<Settings, Error> + Send,
 ) -> Result<TriggerDescription, Error> {
     let trigger = find(caller, text).await?;
     let to = settings(trigger.settings.clone())?;
     let trigger =
-        change(caller, trigger, target.map(|target| (target, None)), to, are_headers_given, enabled).await?;
+        change(caller, trigger, target.map(|target| (target, None)), to, credentials, enabled).await?;
     Ok(describe(caller, trigger).await)
 }
 
