@@ -52,9 +52,18 @@ impl World {
         if keys.is_empty() {
             return;
         }
-        let key = Random::new(seed, "bad sector").pick(&keys).clone();
+        let mut random = Random::new(seed, "bad sector");
+        let key = random.pick(&keys).clone();
         tracing::info!(node = self.machines[number].name, ?key, "an item gets a bad sector");
         items.break_items(std::slice::from_ref(&key));
+        if random.percent(50) {
+            // The sector holds a block of a small table, which spans the keys of many other items.
+            let all = items.stored_keys();
+            let at = all.partition_point(|other| *other < key);
+            let first = at.saturating_sub(random.below(all.len() as u64) as usize);
+            let last = (at + random.below(all.len() as u64) as usize).min(all.len() - 1);
+            items.shadow_items(&all[first..=last]);
+        }
         self.damage.bad_sectors.insert(key, number);
     }
 

@@ -117,6 +117,9 @@ impl Size {
 /// Gets each key of a range with the size of its value, until it breaks.
 pub(super) type VisitSize<'a> = dyn FnMut(&[u8], Size) -> ControlFlow<()> + 'a;
 
+/// Gets each key of a range, until it breaks.
+pub(super) type VisitKey<'a> = dyn FnMut(&[u8]) -> ControlFlow<()> + 'a;
+
 /// An engine as of one moment.
 pub(super) trait DiskView: Send + Sync {
     /// The value at `key`.
@@ -134,6 +137,17 @@ pub(super) trait DiskView: Send + Sync {
     fn sizes(&self, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
         self.range(bounds, false, &mut |key, value| visit(key, Size::of(value)))
     }
+
+    /// The layers of an engine that keeps the keys of one range in several places, as an LSM tree does. Other engines have none.
+    fn layers(&self) -> Vec<Box<dyn Layer + '_>> {
+        Vec::new()
+    }
+}
+
+/// A sorted part of an engine. A read of a range merges all layers, and so fails if one of them is damaged there.
+pub(super) trait Layer {
+    /// Visits the keys of a range that have an entry in this layer. The entry may be outdated, or a deletion.
+    fn keys(&self, bounds: Bounds, reverse: bool, visit: &mut VisitKey<'_>) -> Result<(), Error>;
 }
 
 /// Whether no key can lie in the bounds. Checked here because the engines treat an inverted range differently.

@@ -29,7 +29,7 @@ use super::{
     Error, FileId, Reclaimed, Trouble, VerifiedFile,
     batch::{Bounds, directed},
     directory::sync_names,
-    disk::{Size, VisitSize},
+    disk::{Layer, Size, VisitKey, VisitSize},
     error::Damage,
     recent::{Runs, Value},
     rounds::{Tables, TablesView, Urgency},
@@ -37,7 +37,7 @@ use super::{
 };
 
 use self::{
-    levels::{Levels, Published},
+    levels::{Levels, Published, Run},
     merger::{Merger, strategy},
     reaper::Reaper,
     writeback::Writeback,
@@ -253,6 +253,23 @@ impl TablesView for Arc<Levels> {
                 Value::Below(entry) => Ok(visit(key, self.size_of(&entry)?)),
             });
         read.map_err(|error| failed("read items")(error.into()))
+    }
+
+    fn layers(&self) -> Vec<Box<dyn Layer + '_>> {
+        self.runs().map(|run| Box::new(run) as Box<dyn Layer>).collect()
+    }
+}
+
+impl Layer for Run<'_> {
+    fn keys(&self, bounds: Bounds, reverse: bool, visit: &mut VisitKey<'_>) -> Result<(), Error> {
+        let Some(entries) = self.entries(&bounds) else { return Ok(()) };
+        for entry in directed(entries, reverse) {
+            let entry = entry.map_err(|error| failed("read keys")(error.into()))?;
+            if visit(&entry.key.user_key).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

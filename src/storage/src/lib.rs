@@ -100,6 +100,6 @@ pub use holes::next_key;
 pub use items::{Items, ItemsView, Reclaimed, Trouble};
 pub use memory::MemoryItems;
 pub use open::{Opened, keep_condemned, open};
-pub use repair::{FileId, Repair, Salvaged, VerifiedFile};
+pub use repair::{FileId, ItemPage, Repair, Salvaged, VerifiedFile};
 pub use scratch::SpillingScratch;
 pub use simulated::{ItemsFault, SimulatedItems};

@@ -9,11 +9,16 @@
 //! No engine can delete or merge a block that it cannot read. So a *salvage* copies everything that can be read into new files.
 //! What cannot be read becomes a *hole* (`holes`). A *refill* then fetches only the items of the holes from other replicas. The
 //! old files are deleted once no hole is left.
+//!
+//! If the damage of all replicas overlaps, none can refill a hole. The copy is then *filled* before it is put in use, with the
+//! items that any replica can still read by their keys (`store::readable`).
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use watertable_core::{model::id::GroupId, partition::Span};
 
-use super::Error;
+use super::{Error, ItemsView};
 
 /// Repairs a store. One thread at a time salvages or refills. All calls may wait for the disk, unless they say otherwise.
 pub trait Repair {
@@ -35,6 +40,15 @@ pub trait Repair {
 
     /// The holes that the new files have, if a salvage has copied everything, so that its next step puts them in use.
     fn coming_holes(&self) -> Option<Vec<Span>>;
+
+    /// Adds items to the coming holes of a salvage's copy. The rules of [`finish_refill`](Self::finish_refill) apply, but no hole ends.
+    fn fill_copy(&self, items: &[(Bytes, Bytes)]) -> Result<bool, Error>;
+
+    /// A view of a salvage's copy. In the coming holes, it shows what has been filled in or written.
+    fn view_of_copy(&self) -> Option<Arc<dyn ItemsView>>;
+
+    /// Ends the coming holes in these ranges, because the copy has all their items.
+    fn close_coming_holes(&self, ranges: &[Span]);
 
     /// Cancels a salvage, and deletes its files.
     fn cancel_salvage(&self);
@@ -65,9 +79,25 @@ pub trait Repair {
     /// a commit between that call and this one. Returns `false` if the refill must begin again.
     fn finish_refill(&self, range: &Span, items: &[(Bytes, Bytes)]) -> Result<bool, Error>;
 
+    /// The first items of a range that can be read by their keys, also where a read of the range fails. The page leaves out all other
+    /// items without notice. It has about `bytes_max` bytes at most. Each value is as of some moment during the call.
+    fn readable_items(&self, range: &Span, bytes_max: usize) -> Result<ItemPage, Error>;
+
+    /// Where the hole or the damage ends that makes a read from this key on fail. `None`: it has no end.
+    fn next_readable(&self, from: &Bytes) -> Result<Option<Bytes>, Error>;
+
     /// Compares the file that follows `after` with its checksum. `None`: there are no more. An engine without checksums of
     /// whole files has none: reading its items checks all its pages.
     fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error>;
+}
+
+/// The first items of a range.
+#[derive(Debug)]
+pub struct ItemPage {
+    /// Keys and values, in the order of the keys.
+    pub items: Vec<(Bytes, Bytes)>,
+    /// The page covers the range up to here.
+    pub end: Option<Bytes>,
 }
 
 /// The result of a step of a salvage.

@@ -138,6 +138,68 @@ fn a_damaged_block_costs_only_its_own_items_and_no_write() {
     }
 }
 
+/// All items that can be read by their keys, in small pages.
+fn readable_items(items: &dyn Items) -> Model {
+    let mut found = Model::new();
+    let mut next = Some(Bytes::new());
+    while let Some(from) = next {
+        let page = items.repair().readable_items(&(from, None), 100_000).unwrap();
+        found.extend(page.items);
+        next = page.end;
+    }
+    found
+}
+
+#[test]
+fn the_items_around_a_damaged_block_are_found() {
+    for engine in [Engine::Fjall, Engine::Redb] {
+        let directory = tempfile::tempdir().unwrap();
+        let (items, model) = damaged(engine, directory.path());
+        let mut readable = model;
+        readable.retain(|key, _| items.get(key).is_ok());
+        assert!((COUNT - 100..COUNT).contains(&(readable.len() as u32)), "{engine}: {}", readable.len());
+        assert_eq!(readable_items(&*items), readable, "{engine}");
+    }
+}
+
+/// A store whose newer, small table has a damaged block, which spans many keys of the older table.
+fn damaged_widely(path: &Path) -> (Arc<dyn Items>, Model) {
+    let mut model = fill(Engine::Fjall, path);
+    let older = files(path);
+    let items = opened(Engine::Fjall, path).items;
+    let newer = (0..COUNT).step_by(50).map(|number| (key(number), Some(value(COUNT + number))));
+    commit(&*items, &mut model, newer.chain([(key(1201), None)]).collect());
+    drop(items);
+    let is_new_table = |file: &PathBuf| !older.contains(file) && file.parent().unwrap().ends_with("tables");
+    flip(&files(path).into_iter().find(is_new_table).unwrap(), 6_000);
+    (opened(Engine::Fjall, path).items, model)
+}
+
+#[test]
+fn a_copy_is_filled_with_the_items_between_the_keys_of_a_damaged_block() {
+    let directory = tempfile::tempdir().unwrap();
+    let (items, mut model) = damaged_widely(directory.path());
+    commit(&*items, &mut model, vec![("k01200-in-memory".into(), Some(value(0)))]);
+    let readable = readable_items(&*items);
+    assert!(readable.iter().all(|(key, value)| model.get(key) == Some(value)), "no value is outdated");
+    assert!(readable.contains_key(b"k01200-in-memory".as_slice()));
+    let lost = model.len() - readable.len();
+
+    while items.repair().coming_holes().is_none() {
+        items.repair().salvage(&[GROUP]).unwrap();
+    }
+    let holes = items.repair().coming_holes().unwrap();
+    let fetched = within(&model, &holes[0]);
+    assert!(lost > 0 && fetched.len() > 10 * lost, "{lost} of {} are lost", fetched.len());
+    assert!(items.repair().begin_refill(&holes[0]));
+    commit(&*items, &mut model, vec![(fetched[0].0.clone(), None)]);
+    assert!(items.repair().fill_copy(&fetched).unwrap());
+    items.repair().close_coming_holes(&holes);
+    salvage(&*items, |_| {});
+    assert!(!items.is_damaged());
+    assert_eq!(read_all(&*items).unwrap(), model);
+}
+
 #[test]
 fn a_salvage_that_is_cut_off_leaves_the_old_files_in_use() {
     let directory = tempfile::tempdir().unwrap();

@@ -20,7 +20,7 @@ use super::{
     Error,
     aside::aside,
     batch::{Bounds, Writes},
-    disk::{Disk, DiskView, VisitSize},
+    disk::{Disk, DiskView, Layer, VisitSize},
 };
 
 /// Noting ends once the noted keys have more bytes.
@@ -226,5 +226,9 @@ impl DiskView for EngineView {
 
     fn sizes(&self, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
         self.view.sizes(bounds, visit)
+    }
+
+    fn layers(&self) -> Vec<Box<dyn Layer + '_>> {
+        self.view.layers()
     }
 }

@@ -22,7 +22,7 @@ use super::{
     aside::{Reads, aside},
     batch::{Bounds, SCALE, Writes},
     directory::DirectoryLock,
-    disk::{Disk, DiskView, Size, VisitSize, is_empty},
+    disk::{Disk, DiskView, Layer, Size, VisitKey, VisitSize, is_empty},
     recent::{Recent, Runs},
 };
 
@@ -92,6 +92,10 @@ pub(super) trait TablesView: Send + Sync {
     /// The same for [`DiskView::sizes`].
     fn sizes(&self, above: &Runs, bounds: Bounds, visit: &mut VisitSize<'_>) -> Result<(), Error> {
         self.range(above, bounds, false, &mut |key, value| visit(key, Size::of(value)))
+    }
+    /// See [`DiskView::layers`].
+    fn layers(&self) -> Vec<Box<dyn Layer + '_>> {
+        Vec::new()
     }
 }
 
@@ -485,6 +489,21 @@ impl<T: Tables> DiskView for RoundsView<T> {
             return Ok(());
         }
         self.shared.reads.read(|| self.tables.sizes(&self.runs, bounds, visit))
+    }
+
+    fn layers(&self) -> Vec<Box<dyn Layer + '_>> {
+        let mut layers = self.tables.layers();
+        if !layers.is_empty() {
+            layers.push(Box::new(&self.runs));
+        }
+        layers
+    }
+}
+
+impl Layer for &Runs {
+    fn keys(&self, bounds: Bounds, reverse: bool, visit: &mut VisitKey<'_>) -> Result<(), Error> {
+        let nothing_below = std::iter::empty::<Result<(Bytes, Bytes), Error>>();
+        self.merge(&bounds, reverse, nothing_below, &mut |key, _| visit(key))
     }
 }
 

@@ -11,7 +11,7 @@ use watertable_core::partition::Visit;
 use super::{
     Error, FileId, Items, Reclaimed, Trouble, VerifiedFile,
     batch::{Bounds, directed},
-    disk::Disk,
+    disk::{Disk, Layer, VisitKey},
     error::Damage,
     keys,
     recent::Runs,
@@ -119,6 +119,13 @@ impl SimulatedItems {
         Arc::make_mut(&mut engine.tables.disk().broken).extend(item_keys.iter().map(|key| keys::item(key)));
     }
 
+    /// Makes reads of ranges fail at these keys, while reads by key succeed. A damaged block of an LSM tree does that to the items
+    /// that other tables keep between its keys. It lasts until the store's files are replaced.
+    pub fn shadow_items(&self, item_keys: &[Bytes]) {
+        let engine = self.engine();
+        Arc::make_mut(&mut engine.tables.disk().shadowed).extend(item_keys.iter().map(|key| keys::item(key)));
+    }
+
     /// Whether the files in use have unreadable items.
     pub fn has_broken_items(&self) -> bool {
         !self.engine().tables.disk().broken.is_empty()
@@ -187,6 +194,8 @@ struct SimulatedDisk {
     contents: Arc<BTreeMap<Bytes, Bytes>>,
     /// The keys at which reads fail.
     broken: Arc<BTreeSet<Bytes>>,
+    /// The keys at which only reads of ranges fail.
+    shadowed: Arc<BTreeSet<Bytes>>,
     size_bytes: u64,
 }
 
@@ -206,16 +215,22 @@ impl SimulatedDisk {
 struct SimulatedView {
     contents: Arc<BTreeMap<Bytes, Bytes>>,
     broken: Arc<BTreeSet<Bytes>>,
+    shadowed: Arc<BTreeSet<Bytes>>,
 }
 
 impl SimulatedView {
     fn check(&self, key: &[u8]) -> Result<(), Error> {
-        if !self.broken.contains(key) {
-            return Ok(());
-        }
-        let source = Damage::File { path: "the simulated table".into(), what: "has a bad sector".to_owned() };
-        Err(Error::Corrupt { doing: "read items", source })
+        if self.broken.contains(key) { Err(bad_sector()) } else { Ok(()) }
     }
+
+    fn check_in_range(&self, key: &[u8]) -> Result<(), Error> {
+        if self.shadowed.contains(key) { Err(bad_sector()) } else { self.check(key) }
+    }
+}
+
+fn bad_sector() -> Error {
+    let source = Damage::File { path: "the simulated table".into(), what: "has a bad sector".to_owned() };
+    Error::Corrupt { doing: "read items", source }
 }
 
 impl SimulatedTables {
@@ -264,7 +279,11 @@ impl Tables for SimulatedTables {
 
     fn view(&self) -> Self::View {
         let disk = self.disk();
-        SimulatedView { contents: disk.contents.clone(), broken: disk.broken.clone() }
+        SimulatedView {
+            contents: disk.contents.clone(),
+            broken: disk.broken.clone(),
+            shadowed: disk.shadowed.clone(),
+        }
     }
 
     fn size_bytes(&self) -> u64 {
@@ -280,8 +299,24 @@ impl TablesView for SimulatedView {
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
         let pairs = directed(self.contents.range(bounds.clone()), reverse);
-        let below = pairs.map(|(key, value)| self.check(key).map(|()| (key, value)));
+        let below = pairs.map(|(key, value)| self.check_in_range(key).map(|()| (key, value)));
         above.merge(&bounds, reverse, below, visit)
+    }
+
+    fn layers(&self) -> Vec<Box<dyn Layer + '_>> {
+        vec![Box::new(self)]
+    }
+}
+
+impl Layer for &SimulatedView {
+    fn keys(&self, bounds: Bounds, reverse: bool, visit: &mut VisitKey<'_>) -> Result<(), Error> {
+        for (key, _) in directed(self.contents.range(bounds), reverse) {
+            self.check(key)?;
+            if visit(key).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@
 //! before anything reads it.
 
 mod probe;
+mod readable;
 mod repair;
 mod salvage;
 
@@ -64,6 +65,8 @@ pub(super) struct Store {
     has_replaced_files: AtomicBool,
     /// The version of the holes when the last refill began.
     refilled_version: AtomicU64,
+    /// The number of marks when the last refill began.
+    refilled_marks: AtomicU64,
     /// The groups whose import or removal could not be completed at the open, because of damage.
     stuck: Mutex<BTreeSet<GroupId>>,
     /// Why no flush can be trusted any more.
@@ -95,6 +98,7 @@ impl Store {
             replaced: Mutex::default(),
             has_replaced_files: AtomicBool::new(false),
             refilled_version: AtomicU64::default(),
+            refilled_marks: AtomicU64::default(),
             stuck: Mutex::default(),
             failure: OnceLock::new(),
             condemn,

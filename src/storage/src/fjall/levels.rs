@@ -265,18 +265,32 @@ impl Levels {
     }
 
     /// The entries of a range in each run.
-    fn entries(&self, (from, to): &Bounds) -> Vec<BoxedIterator<'_>> {
+    fn entries(&self, bounds: &Bounds) -> Vec<BoxedIterator<'_>> {
+        self.runs().filter_map(|run| run.entries(bounds)).collect()
+    }
+
+    /// The runs, newest first.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = Run<'_>> {
+        self.runs.iter().map(|tables| Run(tables))
+    }
+}
+
+/// Tables that are in the order of their keys, and do not overlap.
+#[derive(Clone, Copy)]
+pub(crate) struct Run<'a>(&'a [Table]);
+
+impl<'a> Run<'a> {
+    /// The entries of a range. `None`: no table has keys in the range.
+    pub(crate) fn entries(self, (from, to): &Bounds) -> Option<BoxedIterator<'a>> {
+        let tables = within(self.0, from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]));
+        if tables.is_empty() {
+            return None;
+        }
         let bounds = (from.clone().map(Slice::from), to.clone().map(Slice::from));
-        let (from, to) = (from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]));
-        let runs = self.runs.iter().map(|run| within(run, from, to)).filter(|tables| !tables.is_empty());
-        let runs = runs.map(|tables| {
-            let bounds = bounds.clone();
-            let entries = tables.iter().flat_map(move |table| {
-                table.range(bounds.clone()).map(|entry| entry.map_err(|error| in_file(&table.path, error)))
-            });
-            Box::new(entries) as BoxedIterator<'_>
+        let entries = tables.iter().flat_map(move |table| {
+            table.range(bounds.clone()).map(|entry| entry.map_err(|error| in_file(&table.path, error)))
         });
-        runs.collect()
+        Some(Box::new(entries))
     }
 }
 

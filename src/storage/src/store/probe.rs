@@ -3,7 +3,18 @@
 //! The engines do not tell which keys a damaged block had. So keys are taken as large numbers, and reads are tried at growing
 //! distances. The last failed and the first successful try are then brought closer by bisection.
 
+use std::ops::{Bound, ControlFlow};
+
 use bytes::Bytes;
+
+use super::Store;
+use crate::{
+    Error,
+    batch::Bounds,
+    disk::{Layer, VisitKey},
+    error::catch_damage,
+    keys,
+};
 
 /// How many bytes of a key are taken as its number: at least, and at most.
 const WIDTH_MIN: usize = 48;
@@ -11,9 +22,56 @@ const WIDTH_MAX: usize = 128;
 /// The steps of the bisection. The caller finds the exact end by reading backward.
 const BISECTIONS: usize = 24;
 
+/// A store's engine, read as if it were one layer. Each read takes a new view, because a view of redb is useless after a failed read.
+pub(super) struct WholeEngine<'a>(pub &'a Store);
+
+impl Layer for WholeEngine<'_> {
+    fn keys(&self, bounds: Bounds, reverse: bool, visit: &mut VisitKey<'_>) -> Result<(), Error> {
+        self.0.disk.view().range(bounds, reverse, &mut |key, _| visit(key))
+    }
+}
+
+/// The first item key from `from` on at which a layer can be read. `None`: reads fail up to the end of all keys.
+pub(super) fn end_of_damage(layer: &dyn Layer, from: &Bytes) -> Result<Option<Bytes>, Error> {
+    if is_readable(layer, from)? {
+        return Ok(Some(from.clone()));
+    }
+    let mut end = find_readable(from, |key| is_readable(layer, key))?;
+    // Reading backward finds the items between the damage and that key.
+    let before = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    let bounds = keys::item_bounds(Bound::Excluded(from), before);
+    let read = catch_damage("read items", || {
+        layer.keys(bounds, true, &mut |key| {
+            end = keys::parse_item(key).map(Bytes::copy_from_slice);
+            ControlFlow::Continue(())
+        })
+    });
+    // Whatever has ended that read, the items before its last one count as damaged.
+    drop(read);
+    assert!(end.as_ref().is_none_or(|end| end > from), "the damage is not empty");
+    Ok(end)
+}
+
+/// Whether the first item from a key on can be read.
+fn is_readable(layer: &dyn Layer, from: &[u8]) -> Result<bool, Error> {
+    /// With redb, the failed read of a client makes the reads beside it fail, too.
+    const TRIES: u32 = 8;
+    let bounds = keys::item_bounds(Bound::Included(from), Bound::Unbounded);
+    let mut tries = 1;
+    loop {
+        let read = || layer.keys(bounds.clone(), false, &mut |_| ControlFlow::Break(()));
+        match catch_damage("read items", read) {
+            Ok(()) => return Ok(true),
+            Err(Error::Corrupt { .. }) => return Ok(false),
+            Err(error) if tries == TRIES => return Err(error),
+            Err(_) => tries += 1,
+        }
+    }
+}
+
 /// A key that is greater than `from`, and at which a read succeeds. Reads fail shortly before it. `None`: they fail up to the
 /// end of all keys.
-pub(super) fn find_readable<E>(
+fn find_readable<E>(
     from: &[u8],
     mut is_readable: impl FnMut(&[u8]) -> Result<bool, E>,
 ) -> Result<Option<Bytes>, E> {

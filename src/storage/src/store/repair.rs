@@ -2,19 +2,25 @@
 
 use std::{
     ops::{Bound, ControlFlow},
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
 };
 
 use bytes::Bytes;
 use watertable_core::{model::id::GroupId, partition::Span};
 
-use super::{Store, holes_write, salvage::Salvage};
+use super::{
+    Store, StoreView, holes_write,
+    probe::{WholeEngine, end_of_damage},
+    readable,
+    salvage::Salvage,
+};
 use crate::{
-    Error, FileId, Items, Repair, Salvaged, Trouble, VerifiedFile,
+    Error, FileId, ItemPage, Items, ItemsView, Repair, Salvaged, Trouble, VerifiedFile,
     batch::{Bounds, Writes},
     hidden::KeyRange,
     holes::{Holes, next_key},
     keys,
+    watch::Watch,
 };
 
 /// A refill deletes at most so many keys at once.
@@ -25,6 +31,10 @@ fn bounds_of((from, to): &Span) -> Bounds {
 }
 
 impl Store {
+    fn running_salvage(&self) -> MutexGuard<'_, Option<Salvage>> {
+        self.salvage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn change_holes(&self, change: impl FnOnce(&Holes) -> Holes) -> Result<(), Error> {
         let mut hidden = self.hide();
         let holes = change(hidden.holes());
@@ -69,7 +79,7 @@ impl Repair for Store {
     fn salvage(&self, groups: &[GroupId]) -> Result<Salvaged, Error> {
         let successors =
             self.successors.as_deref().expect("the caller has asked whether the store can be salvaged");
-        let mut slot = self.salvage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.running_salvage();
         let stepped = match &mut *slot {
             Some(salvage) => salvage.step(self, successors, groups),
             None => Salvage::begin(successors).map(|salvage| {
@@ -88,13 +98,43 @@ impl Repair for Store {
     }
 
     fn coming_holes(&self) -> Option<Vec<Span>> {
-        let salvage = self.salvage.lock().unwrap_or_else(PoisonError::into_inner);
+        let salvage = self.running_salvage();
         let holes = salvage.as_ref()?.final_holes()?;
         Some(holes.iter().map(|hole| (hole.from.clone(), hole.to.clone())).collect())
     }
 
+    fn fill_copy(&self, items: &[(Bytes, Bytes)]) -> Result<bool, Error> {
+        let salvage = self.running_salvage();
+        let Some(salvage) = salvage.as_ref() else { return Ok(false) };
+        let writes = items.iter().map(|(key, value)| (keys::item(key), Some(value.clone()))).collect();
+        // No import or removal can begin while this guard is held.
+        let hidden = self.shown();
+        if self.marks.load(Ordering::Acquire) != self.refilled_marks.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        let Some(mut paused) = self.disk.pause() else { return Ok(false) };
+        let Some(writes) = paused.without_noted(writes) else { return Ok(false) };
+        salvage.successor().write_at_once(writes)?;
+        drop((paused, hidden));
+        // An empty write lets the engine see how much has collected, and slow the caller down.
+        salvage.successor().write(Writes::new()).map(|()| true)
+    }
+
+    fn view_of_copy(&self) -> Option<Arc<dyn ItemsView>> {
+        let salvage = self.running_salvage();
+        let hidden = self.shown();
+        let disk = salvage.as_ref()?.successor().view();
+        Some(Arc::new(StoreView { disk, damage: Watch::default(), hidden: hidden.clone() }))
+    }
+
+    fn close_coming_holes(&self, ranges: &[Span]) {
+        if let Some(salvage) = self.running_salvage().as_mut() {
+            salvage.close_holes(&KeyRange::all(ranges));
+        }
+    }
+
     fn cancel_salvage(&self) {
-        let salvage = self.salvage.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let salvage = self.running_salvage().take();
         self.disk.pause_at_last().set_successor(None);
         // The successor's threads end here, and not while writes are paused.
         drop(salvage);
@@ -143,6 +183,7 @@ impl Repair for Store {
     }
 
     fn begin_refill(&self, range: &Span) -> bool {
+        self.refilled_marks.store(self.marks.load(Ordering::Acquire), Ordering::Release);
         self.refilled_version.store(self.shown().holes_version(), Ordering::Release);
         self.disk.pause().map(|mut paused| paused.begin_noting(bounds_of(range))).is_some()
     }
@@ -179,6 +220,15 @@ impl Repair for Store {
         drop((paused, hidden));
         // An empty write lets the engine see how much has collected, and slow the refill down.
         self.disk.write(Writes::new()).map(|()| is_complete)
+    }
+
+    fn readable_items(&self, range: &Span, bytes_max: usize) -> Result<ItemPage, Error> {
+        readable::readable_items(self, range, bytes_max)
+    }
+
+    fn next_readable(&self, from: &Bytes) -> Result<Option<Bytes>, Error> {
+        let hole = self.shown().holes().ranges().iter().find(|hole| hole.contains(from)).cloned();
+        hole.map_or_else(|| end_of_damage(&WholeEngine(self), from), |hole| Ok(hole.to))
     }
 
     fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {

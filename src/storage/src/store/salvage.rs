@@ -13,14 +13,17 @@ use std::{
 use bytes::Bytes;
 use watertable_core::model::id::GroupId;
 
-use super::{Store, holes_write, probe::find_readable};
+use super::{
+    Store, holes_write,
+    probe::{WholeEngine, end_of_damage},
+};
 use crate::{
     Error, Salvaged,
     batch::{Bounds, SCALE, Writes},
     disk::Disk,
     error::catch_damage,
     hidden::KeyRange,
-    holes::next_key,
+    holes::{Holes, next_key},
     keys,
     successors::Successors,
 };
@@ -57,6 +60,16 @@ impl Salvage {
     /// `None`: not everything is copied yet.
     pub(super) fn final_holes(&self) -> Option<&[KeyRange]> {
         matches!(self.stage, Stage::Complete).then_some(&self.holes)
+    }
+
+    /// The engine that gets the copy.
+    pub(super) fn successor(&self) -> &dyn Disk {
+        &*self.successor
+    }
+
+    /// Ends holes whose items the successor has got from other replicas.
+    pub(super) fn close_holes(&mut self, ranges: &[KeyRange]) {
+        self.holes = Holes::default().with(&self.holes).without(ranges).ranges().to_vec();
     }
 
     pub(super) fn step(
@@ -136,23 +149,10 @@ impl Salvage {
 
     /// Makes a hole from a key at which a read has failed up to the next key that can be read.
     fn skip_damage(&mut self, store: &Store, from: Bytes) -> Result<(), Error> {
-        if is_readable(store, &from)? {
+        let to = end_of_damage(&WholeEngine(store), &from)?;
+        if to.as_ref() == Some(&from) {
             return Ok(());
         }
-        let readable = find_readable(&from, |key| is_readable(store, key))?;
-        // Reading backward finds the items between the damage and that key.
-        let before = readable.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let bounds = keys::item_bounds(Bound::Excluded(&from), before);
-        let mut to = readable.clone();
-        let read = catch_damage("read items", || {
-            store.disk.view().range(bounds, true, &mut |key, _| {
-                to = keys::parse_item(key).map(Bytes::copy_from_slice);
-                ControlFlow::Continue(())
-            })
-        });
-        // Whatever has ended that read, the items before its last one stay in the hole.
-        drop(read);
-        assert!(to.as_ref().is_none_or(|to| *to > from), "a hole is not empty");
         self.stage = to.clone().map_or(Stage::Complete, Stage::Items);
         self.holes.push(KeyRange { from, to });
         Ok(())
@@ -191,21 +191,4 @@ impl Salvage {
 
 fn begin_noting(store: &Store, bounds: Bounds) -> bool {
     store.disk.pause().map(|mut paused| paused.begin_noting(bounds)).is_some()
-}
-
-/// Whether the first item from a key on can be read.
-fn is_readable(store: &Store, from: &[u8]) -> Result<bool, Error> {
-    /// With redb, the failed read of a client makes the reads beside it fail, too.
-    const TRIES: u32 = 8;
-    let bounds = keys::item_bounds(Bound::Included(from), Bound::Unbounded);
-    let mut tries = 1;
-    loop {
-        let read = || store.disk.view().range(bounds.clone(), false, &mut |_, _| ControlFlow::Break(()));
-        match catch_damage("read items", read) {
-            Ok(()) => return Ok(true),
-            Err(Error::Corrupt { .. }) => return Ok(false),
-            Err(error) if tries == TRIES => return Err(error),
-            Err(_) => tries += 1,
-        }
-    }
 }
