@@ -6,7 +6,8 @@
 //!        ├─► the groups concerned are marked, and hand over leadership  (here, `controller::actions`)
 //!        ├─► the status and the metrics say so                          (here, `core::health`)
 //!        └─► the repair begins
-//!              items: new files without the damage (`items`), then the missing items from other replicas (`refill`)
+//!              items: new files without the damage (`items`), then the missing items from other replicas (`refill`,
+//!                     or `overlap` if those are damaged in the same range)
 //!              log:   the missing entries from other replicas (`entries`)
 //! ```
 //!
@@ -15,6 +16,7 @@
 pub(super) mod entries;
 mod followers;
 mod items;
+pub(super) mod overlap;
 mod quarantine;
 pub(super) mod refill;
 

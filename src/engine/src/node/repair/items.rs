@@ -6,7 +6,11 @@ use tokio::time::Instant;
 use watertable_core::{model::format, partition::Span};
 use watertable_storage::{self as storage, Repair, Salvaged};
 
-use super::{FAILURES_MAX, RETRY_PAUSE, quarantine, refill};
+use super::{
+    FAILURES_MAX, RETRY_PAUSE,
+    overlap::{self, Backoff},
+    quarantine, refill,
+};
 use crate::node::Node;
 
 /// The free space that a salvage leaves besides the copy of the store.
@@ -23,9 +27,10 @@ pub(super) async fn run(node: Node) {
     node.ready().await;
     let repairs = &node.shared.repairs;
     let mut failed_salvages = None;
+    let mut backoff = Backoff::default();
     loop {
         repairs.items_due.notified().await;
-        let Err(reason) = repair(&node, &mut failed_salvages).await else {
+        let Err(reason) = repair(&node, &mut failed_salvages, &mut backoff).await else {
             repairs.state().item_failures = 0;
             continue;
         };
@@ -39,13 +44,17 @@ pub(super) async fn run(node: Node) {
 }
 
 /// `failed_salvages`: how many have failed in a row, and when the last did. Errors: why the store is still damaged.
-async fn repair(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Result<(), String> {
+async fn repair(
+    node: &Node,
+    failed_salvages: &mut Option<(u32, Instant)>,
+    backoff: &mut Backoff,
+) -> Result<(), String> {
     let was_damaged = node.items().is_damaged();
     if node.items().repair().has_damaged_files() {
         if coming_holes(node).await?.is_none() {
             try_to_copy(node, failed_salvages).await?;
         }
-        switch_to_new_files(node).await?;
+        switch_to_new_files(node, backoff).await?;
     }
     refill::refill_all(node).await?;
     if was_damaged && !node.items().is_damaged() {
@@ -110,15 +119,15 @@ async fn copy(node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts the copy in use, once other replicas can refill its holes.
+/// Puts the copy in use, once its holes are filled, or other replicas can refill them.
 ///
 /// A hole is wider than its damage: it also has the items that other files of the engine keep between the same keys. The damaged
 /// files can still serve those by their keys. So they stay in use for as long as they take writes.
-async fn switch_to_new_files(node: &Node) -> Result<(), String> {
+async fn switch_to_new_files(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
     cancel_if_packed(node).await?;
     let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
     if !is_starved(node) {
-        refill::check_donors(node, &holes).await?;
+        overlap::secure_holes(node, &holes, backoff).await?;
     }
     while step(node).await? != Salvaged::Wholly {
         // A flush was under way. Each try holds up reads for a moment.

@@ -12,6 +12,7 @@
 
 use std::{
     ops::{Bound, ControlFlow},
+    sync::Arc,
     time::Duration,
 };
 
@@ -33,9 +34,11 @@ use crate::node::{
 };
 
 /// About how many bytes a page has.
-const PAGE_BYTES: usize = 1024 * 1024;
+pub(super) const PAGE_BYTES: usize = 1024 * 1024;
 /// How long a replica waits until it has applied the index of a page.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Why a page was not taken, and must be fetched again.
+pub(super) const STORE_CHANGED: &str = "the store has changed meanwhile";
 
 /// Reads a page of stored keys with their stored values, from any space of a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,12 +50,33 @@ pub(crate) struct GetStoredItems {
 
 /// The response to [`GetStoredItems`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct StoredItems {
+pub(crate) enum StoredItems {
+    Page(Page),
+    /// The replica cannot read the beginning of the range, up to here.
+    DamagedUntil(Option<Bytes>),
+}
+
+/// The first items of a range.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Page {
     /// The items are as of this index of the log.
-    index: u64,
-    /// The page has all items from the start of the requested range up to here.
-    end: Option<Bytes>,
-    items: Vec<(Bytes, Bytes)>,
+    pub(super) index: u64,
+    /// The page covers the requested range up to here.
+    pub(super) end: Option<Bytes>,
+    pub(super) items: Vec<(Bytes, Bytes)>,
+}
+
+/// Why no other replica has sent a page.
+pub(super) struct NoPage {
+    pub reason: String,
+    /// Where the damage ends, for each replica that cannot read the beginning of the range.
+    pub damage_ends: Vec<Option<Bytes>>,
+}
+
+impl From<String> for NoPage {
+    fn from(reason: String) -> Self {
+        Self { reason, damage_ends: Vec::new() }
+    }
 }
 
 /// The index as of which a replica's items are. After a snapshot they are newer than the applied index.
@@ -60,8 +84,31 @@ fn items_index(state: &PartitionState) -> u64 {
     state.applied.max(state.items_at).map_or(0, |at| at.index)
 }
 
-fn stored_state(view: &dyn ItemsView, group: GroupId) -> Result<PartitionState, Error> {
+pub(super) fn stored_state(view: &dyn ItemsView, group: GroupId) -> Result<PartitionState, Error> {
     read_partition_state(view, group).map_err(|error| Error::unavailable(error.to_string()))
+}
+
+/// The index as of which a view shows a partition's items. Errors: that is less than `min_index`, or the view has no items.
+pub(super) fn index_of_items(view: &dyn ItemsView, group: GroupId, min_index: u64) -> Result<u64, Error> {
+    let state = stored_state(view, group)?;
+    let index = items_index(&state);
+    // A replica without a state, as during an import, has the index 0.
+    if index == 0 || index < min_index || state.is_hollow {
+        return Err(Error::unavailable("the replica is behind, or has no items"));
+    }
+    Ok(index)
+}
+
+/// Checks that a range belongs to a replica, and gives the replica a moment to reach an index.
+pub(super) async fn prepare_to_send(replica: &Replica, range: &Span, min_index: u64) -> Result<(), Error> {
+    let own = all_ranges(replica.table, replica.range);
+    if !own.iter().any(|own| intersection(own, range).as_ref() == Some(range)) {
+        return Err(Error::Moved);
+    }
+    // Under load, the asking replica may be a moment ahead of this one.
+    let mut state = replica.state.clone();
+    let _ = timeout(APPLY_TIMEOUT / 5, state.wait_for(|state| items_index(state) >= min_index)).await;
+    Ok(())
 }
 
 impl PartitionRequest for GetStoredItems {
@@ -70,14 +117,7 @@ impl PartitionRequest for GetStoredItems {
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<StoredItems, Error> {
-        let own = all_ranges(replica.table, replica.range);
-        if !own.iter().any(|own| intersection(own, &self.range).as_ref() == Some(&self.range)) {
-            return Err(Error::Moved);
-        }
-        // Under load, the asking replica may be a moment ahead of this one.
-        let mut state = replica.state.clone();
-        let _ =
-            timeout(APPLY_TIMEOUT / 5, state.wait_for(|state| items_index(state) >= self.min_index)).await;
+        prepare_to_send(replica, &self.range, self.min_index).await?;
         let items = node.items().clone();
         let group = replica.group.id();
         node.run_blocking(move || self.read(&*items, group)).await?
@@ -87,13 +127,12 @@ impl PartitionRequest for GetStoredItems {
 impl GetStoredItems {
     fn read(self, store: &dyn Items, group: GroupId) -> Result<StoredItems, Error> {
         let view = store.view().map_err(Error::unreadable_items)?;
-        let state = stored_state(&*view, group)?;
-        let index = items_index(&state);
-        // A replica without a state, as during an import, has the index 0.
-        if index == 0 || index < self.min_index || state.is_hollow {
-            return Err(Error::unavailable("the replica is behind, or has no items"));
-        }
+        let index = index_of_items(&*view, group, self.min_index)?;
         let (from, to) = self.range;
+        // The page ends before the next hole, so that an error means that the first key cannot be read.
+        let hole_starts = store.repair().holes().into_iter().map(|(start, _)| start);
+        let next_hole = hole_starts.filter(|start| *start > from).min();
+        let to = first_end([to, next_hole]);
         let mut items: Vec<(Bytes, Bytes)> = Vec::new();
         let mut bytes = 0;
         let before = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -106,10 +145,17 @@ impl GetStoredItems {
             (Ok(()), _) if bytes < PAGE_BYTES => to,
             // Also after an error: another replica may have the rest.
             (_, Some((last, _))) => Some(next_key(last)),
-            (_, None) => return Err(Error::Damaged),
+            (_, None) => return end_of_damage(store, &from).map(StoredItems::DamagedUntil),
         };
-        Ok(StoredItems { index, end, items })
+        Ok(StoredItems::Page(Page { index, end, items }))
     }
+}
+
+/// Where the damage ends at which a read from a key on has failed without any item.
+fn end_of_damage(store: &dyn Items, from: &Bytes) -> Result<Option<Bytes>, Error> {
+    let end = store.repair().next_readable(from).map_err(Error::unreadable_items)?;
+    // If a read succeeds now, the error was no lasting damage.
+    if end.as_ref() == Some(from) { Err(Error::Damaged) } else { Ok(end) }
 }
 
 /// Refills all holes, as far as other replicas can help. Errors: why a hole is left.
@@ -133,30 +179,31 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
     result
 }
 
-/// Checks that other replicas can send all items of some ranges. Errors: why they cannot.
-pub(super) async fn check_donors(node: &Node, ranges: &[Span]) -> Result<(), String> {
-    for owner in owners(node).await.map_err(|error| error.to_string())? {
-        for part in parts_in(&owner, ranges) {
-            let mut rest = Some(part);
-            while let Some(range) = rest {
-                let request = GetStoredItems { range: range.clone(), min_index: 0 };
-                let page = fetch(node, owner.group, request).await;
-                let page = page.map_err(|reason| format!("partition {}: {reason}", owner.group))?;
-                rest = remainder(range, page.end);
-            }
+/// Checks that other replicas can send all items of some ranges of a partition.
+pub(super) async fn check_donors(node: &Node, group: GroupId, ranges: &[Span]) -> Result<(), NoPage> {
+    for range in ranges {
+        let mut rest = Some(range.clone());
+        while let Some(range) = rest {
+            let page = fetch(node, group, GetStoredItems { range: range.clone(), min_index: 0 }).await?;
+            rest = remainder(range, page.end);
         }
     }
     Ok(())
 }
 
 /// What is left of a range after a page that ends here.
-fn remainder((_, to): Span, page_end: Option<Bytes>) -> Option<Span> {
+pub(super) fn remainder((_, to): Span, page_end: Option<Bytes>) -> Option<Span> {
     let from = page_end.filter(|end| to.as_ref().is_none_or(|to| end < to))?;
     Some((from, to))
 }
 
+/// The first of some ends of ranges. `None` stands for the end of all keys.
+pub(super) fn first_end(ends: impl IntoIterator<Item = Option<Bytes>>) -> Option<Bytes> {
+    ends.into_iter().flatten().min()
+}
+
 /// The partitions that may have items in this node's store.
-async fn owners(node: &Node) -> Result<Vec<Partition>, Error> {
+pub(super) async fn owners(node: &Node) -> Result<Vec<Partition>, Error> {
     // The view comes first. A parent that is hollow in it has children that are in the log and the catalog afterwards.
     let view = node.items().view().map_err(Error::unreadable_items)?;
     let logged = node.log().groups();
@@ -173,55 +220,90 @@ async fn owners(node: &Node) -> Result<Vec<Partition>, Error> {
     .await?
 }
 
-async fn refill(node: &Node, group: GroupId, mut rest: Span) -> Result<(), String> {
-    loop {
-        let end = refill_page(node, group, &rest).await?;
-        // The repair makes progress, however long it takes.
-        node.shared.repairs.state().item_failures = 0;
-        let Some(next) = remainder(rest, end) else { return Ok(()) };
-        rest = next;
+/// Refills a range. A part that no other replica can read stays a hole, but does not hold up the rest.
+async fn refill(node: &Node, group: GroupId, range: Span) -> Result<(), String> {
+    let mut result = Ok(());
+    let mut rest = Some(range);
+    while let Some(range) = rest {
+        let end = match refill_page(node, group, &range).await {
+            Ok(end) => {
+                // The repair makes progress, however long it takes.
+                node.shared.repairs.state().item_failures = 0;
+                end
+            }
+            Err(NoPage { reason, damage_ends }) if damage_ends.is_empty() => return Err(reason),
+            Err(NoPage { reason, damage_ends }) => {
+                result = Err(reason);
+                first_end(damage_ends)
+            }
+        };
+        rest = remainder(range, end);
     }
+    result
 }
 
 /// Refills the beginning of a range. Returns where the rest begins.
-async fn refill_page(node: &Node, group: GroupId, range: &Span) -> Result<Option<Bytes>, String> {
-    let replica = node.replica(group).ok_or("its replica does not run")?;
+async fn refill_page(node: &Node, group: GroupId, range: &Span) -> Result<Option<Bytes>, NoPage> {
+    let replica = running_replica(node, group)?;
+    let min_index = begin_page(node, group, range).await?;
+    let Page { index, end, items } =
+        fetch(node, group, GetStoredItems { range: range.clone(), min_index }).await?;
+    wait_until_applied(&replica, index).await?;
+    let refilled = (range.0.clone(), end.clone());
+    let is_done = on_store(node, move |store| store.finish_refill(&refilled, &items)).await?;
+    if is_done { Ok(end) } else { Err(STORE_CHANGED.to_owned().into()) }
+}
+
+pub(super) fn running_replica(node: &Node, group: GroupId) -> Result<Arc<Replica>, String> {
+    node.replica(group).ok_or_else(|| "its replica does not run".to_owned())
+}
+
+/// Has the store note which keys of a range are written from now on. Returns the index that the items have reached.
+pub(super) async fn begin_page(node: &Node, group: GroupId, range: &Span) -> Result<u64, String> {
     let items = node.items().clone();
     let noted = range.clone();
     let begin = move || {
         if !items.repair().begin_refill(&noted) {
             return Err(Error::unavailable("the store is busy"));
         }
-        stored_state(&*items.view().map_err(Error::unreadable_items)?, group)
+        index_of_items(&*items.view().map_err(Error::unreadable_items)?, group, 0)
     };
-    let state = node.run_blocking(begin).await.flatten().map_err(|error| error.to_string())?;
-    let request = GetStoredItems { range: range.clone(), min_index: items_index(&state) };
-    let page = fetch(node, group, request).await?;
+    node.run_blocking(begin).await.flatten().map_err(|error| error.to_string())
+}
 
+pub(super) async fn wait_until_applied(replica: &Replica, index: u64) -> Result<(), String> {
     let mut published = replica.state.clone();
-    let applied = timeout(APPLY_TIMEOUT, published.wait_for(|state| items_index(state) >= page.index)).await;
+    let applied = timeout(APPLY_TIMEOUT, published.wait_for(|state| items_index(state) >= index)).await;
     // After a split, the children write these keys at indexes of their own.
     if !applied.is_ok_and(|state| state.is_ok_and(|state| !state.is_hollow)) {
         return Err("this replica is behind the others, or was split".to_owned());
     }
-    let StoredItems { end, items, .. } = page;
-    let refilled = (range.0.clone(), end.clone());
-    let is_done = on_store(node, move |store| store.finish_refill(&refilled, &items)).await?;
-    if is_done { Ok(end) } else { Err("the store has changed meanwhile".to_owned()) }
+    Ok(())
 }
 
-async fn fetch(node: &Node, group: GroupId, request: GetStoredItems) -> Result<StoredItems, String> {
+/// Counts a page that another node has sent, and waits as long as the rate of moves demands.
+pub(super) async fn account_for(node: &Node, page: &Page) {
+    let bytes = page.items.iter().map(|(key, value)| key.len() + value.len()).sum();
+    node.metrics().record_refill(bytes);
+    node.shared.throttle.admit(bytes).await;
+}
+
+async fn fetch(node: &Node, group: GroupId, request: GetStoredItems) -> Result<Page, NoPage> {
     let mut reasons = Vec::new();
+    let mut damage_ends = Vec::new();
     for donor in donors(node, group) {
         match node.call(donor, group, request.clone(), Instant::now() + FETCH_TIMEOUT).await {
-            Ok(page) => {
-                let bytes = page.items.iter().map(|(key, value)| key.len() + value.len()).sum();
-                node.metrics().record_refill(bytes);
-                node.shared.throttle.admit(bytes).await;
+            Ok(StoredItems::Page(page)) => {
+                account_for(node, &page).await;
                 return Ok(page);
+            }
+            Ok(StoredItems::DamagedUntil(end)) => {
+                reasons.push(format!("node {donor}: its items are damaged there, too"));
+                damage_ends.push(end);
             }
             Err(error) => reasons.push(format!("node {donor}: {error}")),
         }
     }
-    Err(format!("no other replica has sent the missing items ({})", reasons.join("; ")))
+    let reason = format!("no other replica has sent the missing items ({})", reasons.join("; "));
+    Err(NoPage { reason, damage_ends })
 }

@@ -37,7 +37,8 @@ use crate::{
         repair::{
             WakeGroups,
             entries::{self, GetEntries},
-            refill::{GetStoredItems, StoredItems},
+            overlap::GetReadableItems,
+            refill::{self, GetStoredItems, StoredItems},
         },
         scrub::{
             StartScrub,
@@ -148,6 +149,7 @@ requests! {
         // Since format 17:
         LogDue(LogDue) -> Filled(#[serde(skip)] ()),
         StoredItems(GetStoredItems) -> StoredItems(StoredItems),
+        ReadableItems(GetReadableItems) -> ReadableItems(refill::Page),
         AskForDigests(AskForDigests) -> Mark(u64),
         Digest(GetDigest) -> Digest(DigestState),
         Distrust(Distrust) -> Filled(#[serde(skip)] ()),
