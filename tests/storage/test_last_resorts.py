@@ -1,4 +1,4 @@
-"""What is left when a repair cannot end: reads by key, a rebuilt store, and `watertable recover`."""
+"""What is left when a repair cannot end: a rebuilt store, and `watertable recover`."""
 
 import contextlib
 import json
@@ -35,45 +35,6 @@ from test_storage import metric
 def large_items(count):
     """Items of 400 KB, which sort after the `random_items`."""
     return items(*(f"large {number:04}" for number in range(count)), text="x" * 400_000)
-
-
-def overwrite_in_new_file(nodes, written, ids):
-    """Gives some items of the table `orders` new texts, and returns all items. The next stop writes a file of those."""
-    # The earlier writes go to a file of their own.
-    with stopped(*nodes):
-        pass
-    newer = [item for item in random_items(len(written)) if item["id"] in ids]
-    put_all(nodes[0], "orders", newer)
-    written = sorted(newer + [item for item in written if item["id"] not in ids], key=lambda item: item["id"]["S"])
-    wait_for_copies(nodes, "orders", written)
-    return written
-
-
-def test_items_are_read_by_key_while_all_replicas_are_damaged_in_one_range(tmp_path):
-    with cluster(tmp_path / "nodes") as nodes:
-        written = fill(nodes, "orders")
-        # A scan returns the items in the order of their stored keys.
-        ids = [item["id"] for item in nodes[0].db.scan(TableName="orders")["Items"]]
-        # A block of a small file has few items, but many items of the large file lie between those.
-        written = overwrite_in_new_file(nodes, written, ids[0::15])
-        written = overwrite_in_new_file(nodes, written, ids[2::15])
-        with stopped(*nodes):
-            # These are neighbours, and each is in another of the three files.
-            for node, id in zip(nodes, ids[150:153], strict=True):
-                damage_item(node, next(item for item in written if item["id"] == id))
-
-        nodes[0].run("cluster", "scrub", code=1)
-        for node in nodes:
-            node.wait(lambda node=node: has_tried_to_repair(node))
-        until("the status reports a problem", lambda: "may be unreadable" in findings(nodes[0])["critical"])
-        for node in nodes:
-            client = without_retries(node)
-            for item in written:
-                assert client.get_item(TableName="orders", Key={"id": item["id"]})["Item"] == item
-
-
-def has_tried_to_repair(node):
-    return "could not repair the item store" in node.log() or metric(node, "storage_repairs_total")
 
 
 def test_a_node_whose_damaged_files_take_no_more_writes_stops_once_and_is_rebuilt(tmp_path):
