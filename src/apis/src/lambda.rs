@@ -95,6 +95,7 @@ impl From<Error> for Exception {
             | Error::DiskFull
             | Error::Moved
             | Error::Damaged
+            | Error::MissingRecords(_)
             | Error::Unknown
             | Error::Internal => Self("ServiceException", 500, message),
         }

@@ -146,7 +146,9 @@ fn row(error: &Error) -> (u16, &'static str, &'static str) {
         Error::Trimmed | Error::LostPosition => (400, DYNAMODB, "TrimmedDataAccessException"),
         Error::IteratorExpired => (400, DYNAMODB, "ExpiredIteratorException"),
         Error::Unavailable(_) | Error::Overloaded => (400, DYNAMODB, "ThrottlingException"),
-        Error::DiskFull | Error::Moved | Error::Damaged => (503, SERVICE, "ServiceUnavailable"),
+        Error::DiskFull | Error::Moved | Error::Damaged | Error::MissingRecords(_) => {
+            (503, SERVICE, "ServiceUnavailable")
+        }
         Error::Unknown | Error::Internal => (500, DYNAMODB, "InternalServerError"),
     }
 }

@@ -36,9 +36,11 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::TokenUsed => (Code::FailedPrecondition, "IdempotentParameterMismatchException"),
         Error::Trimmed | Error::LostPosition => (Code::FailedPrecondition, "TrimmedDataAccessException"),
         Error::IteratorExpired => (Code::FailedPrecondition, "ExpiredIteratorException"),
-        Error::Unavailable(_) | Error::DiskFull | Error::Moved | Error::Damaged => {
-            (Code::Unavailable, "ServiceUnavailable")
-        }
+        Error::Unavailable(_)
+        | Error::DiskFull
+        | Error::Moved
+        | Error::Damaged
+        | Error::MissingRecords(_) => (Code::Unavailable, "ServiceUnavailable"),
         Error::Overloaded => (Code::ResourceExhausted, "ThrottlingException"),
         Error::Unknown => (Code::Aborted, "OutcomeUnknown"),
         Error::Internal => (Code::Internal, "InternalServerError"),
@@ -53,6 +55,14 @@ pub(crate) fn status(error: &Error) -> Status {
         message.push_str("...");
     }
     Status::with_error_details(code, message, details)
+}
+
+/// The status that ends an open subscription or a consumer's call. After UNAVAILABLE, clients open such a call again without
+/// telling the program, which would then wait for missing records in silence.
+pub(crate) fn ending_status(error: &Error) -> Status {
+    let Error::MissingRecords(message) = error else { return status(error) };
+    let details = ErrorDetails::with_error_info("MissingRecords", DOMAIN, []);
+    Status::with_error_details(Code::DataLoss, message, details)
 }
 
 /// The error that a status was made of.

@@ -24,7 +24,7 @@ use watertable_engine::{
 };
 use watertable_wire::rpc::wire::v1;
 
-use super::{error::status, streams::record_out};
+use super::{error::ending_status, streams::record_out};
 
 /// Most pages queued for a subscriber, over all its shards. If it does not read, reading of the shards stops.
 const PAGES_MAX: usize = 4;
@@ -160,7 +160,7 @@ impl Subscription {
         let task: BoxFuture<'static, ()> = Box::pin(async move {
             // The handshake is kept until an error is sent: the parent's end must not overtake that.
             if let Err(error) = task.push().await {
-                let _ = task.subscription.pages.send(Err(status(&error))).await; // the subscriber may be gone
+                let _ = task.subscription.pages.send(Err(ending_status(&error))).await; // the subscriber may be gone
             }
         });
         self.caller.spawn("subscription", task);

@@ -36,6 +36,12 @@ pub const SEQUENTIAL_ACKNOWLEDGEMENTS: u8 = 17;
 pub const SHARD_ENDS: u8 = 17;
 /// Item stores may have holes, and replicas compare digests of their items.
 pub const REPAIRS: u8 = 17;
+/// The first format in which a node tells another that the archive lacks records of a stream.
+pub const MISSING_RECORDS: u8 = 17;
+/// The first format in which a partition logs that its log's time is ahead of the clock.
+pub const MISDATED_SPANS: u8 = 17;
+/// The first format in which a sink reports its state to the catalog.
+pub const SINK_REPORTS: u8 = 17;
 /// The first format with compressed log entries.
 pub const COMPRESSION: u8 = 16;
 /// The first format in which the archive keeps bases less than a day apart, if its period is short.

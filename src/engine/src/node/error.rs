@@ -95,6 +95,10 @@ pub enum Error {
     /// others, and ends with `Unavailable`, or with `Internal` if there are none. Since format 17.
     #[error("unavailable: {DAMAGED}")]
     Damaged,
+    /// *Unavailable*: the archive answers, but lacks records that the stream should have. Trying again helps only once an operator
+    /// has brought them back. Since format 17.
+    #[error("{0}")]
+    MissingRecords(String),
     /// *Unknown*: it may have happened, or may happen still.
     #[error("unknown: the write may have happened or may still happen")]
     Unknown,
@@ -122,7 +126,15 @@ pub fn cancellation_code(reason: Option<&CancelReason>) -> &'static str {
 impl Error {
     /// Whether the request certainly did not happen, and trying again may help.
     pub fn is_unavailable(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::DiskFull | Self::Overloaded | Self::Moved | Self::Damaged)
+        matches!(
+            self,
+            Self::Unavailable(_)
+                | Self::DiskFull
+                | Self::Overloaded
+                | Self::Moved
+                | Self::Damaged
+                | Self::MissingRecords(_)
+        )
     }
 
     /// Logs an error, and returns [`Self::Internal`], which has no details.

@@ -129,6 +129,8 @@ impl LogReader {
                 };
                 Err(Error::Trimmed)
             }
+            // The reader would otherwise wait for ever without knowing why.
+            Err(error @ Error::MissingRecords(_)) => Err(error),
             Err(error) if error.is_unavailable() => Ok(None),
             Err(error) => Err(error),
         }

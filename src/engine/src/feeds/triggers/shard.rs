@@ -575,6 +575,7 @@ impl Delivery {
     fn on_changes(&mut self, ChangesRead { from, started_ms, has_gap, page }: ChangesRead) {
         let Page { records: mut changes, mut next } = match page {
             Ok(page) => page,
+            Err(Error::MissingRecords(why)) => return self.block(&why),
             Err(error) if error.is_unavailable() => return,
             Err(_) => return self.block("the log could not be read"),
         };

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use watertable_archive::{list_chunks, read_chunk};
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
-    model::id::GroupId,
+    model::{format, id::GroupId},
     partition::{
         Control, Offload, Offset,
         entry::{self, Entry},
@@ -60,6 +60,7 @@ pub(crate) struct ChunkCache {
 /// The offloaded part of one log.
 pub(super) struct Offloaded<'a> {
     node: &'a Node,
+    group: GroupId,
     place: Place,
     offload: &'a Offload,
 }
@@ -73,7 +74,7 @@ impl<'a> Offloaded<'a> {
     /// The part of a log that one history has, if the entry at `index` is offloaded.
     pub(super) fn at(node: &'a Node, group: GroupId, state: &'a PartitionState, index: u64) -> Option<Self> {
         let offload = state.offloaded.as_deref()?.parts().find(|part| index <= part.index)?;
-        Some(Self { node, place: Place::new(&offload.folder, offload.history, group), offload })
+        Some(Self { node, group, place: Place::new(&offload.folder, offload.history, group), offload })
     }
 
     /// The index after its end.
@@ -81,11 +82,27 @@ impl<'a> Offloaded<'a> {
         self.offload.index + 1
     }
 
+    /// The error for a reader that needs the entries from an index on.
+    fn unreadable_from(&self, index: u64, error: &objects::Error) -> Error {
+        let unavailable = unreadable(self.node, error);
+        let catalog = self.node.catalog();
+        // The archive deletes what its history no longer keeps a moment before the trim horizon passes those entries.
+        let is_kept =
+            catalog.archive.kept_after(self.offload.history, self.group).is_some_and(|after| after < index);
+        let is_lost = matches!(error, objects::Error::Missing(_) | objects::Error::Damaged(..));
+        if !is_kept || !is_lost || catalog.format < format::MISSING_RECORDS {
+            return unavailable;
+        }
+        Error::MissingRecords(format!(
+            "these records are in the archive, and {error}. Bring that object back, or read from a later time"
+        ))
+    }
+
     async fn list(&self, index: u64) -> Result<(Vec<ChunkName>, bool), objects::Error> {
         list_chunks(&self.node.archive_store()?, &self.place, index).await
     }
 
-    /// A chunk with all changes from an index on, up to its own end.
+    /// A chunk with all changes from an index on, up to its own end. Every reader gets its chunks here, so none can pass a hole.
     async fn chunk_at(&self, index: u64) -> Result<ChunkName, objects::Error> {
         let find =
             |names: &[ChunkName]| names.iter().find(|it| (it.first..=it.last).contains(&index)).copied();
@@ -131,7 +148,7 @@ impl<'a> Offloaded<'a> {
     pub(super) async fn read(&self, from: u64, end: u64) -> Result<Vec<(u64, Bytes)>, Error> {
         let (mut last, mut read) = (self.offload.index.min(end - 1), Vec::new());
         if from <= self.offload.chunked {
-            let unreadable = |error| unreadable(self.node, &error);
+            let unreadable = |error| self.unreadable_from(from, &error);
             let name = self.chunk_at(from).await.map_err(unreadable)?;
             last = last.min(name.last);
             let entries = self.entries(name).await.map_err(unreadable)?;
@@ -143,27 +160,51 @@ impl<'a> Offloaded<'a> {
         Ok(read)
     }
 
-    /// The first entry from `from` on that has changes and is stamped at a time or later.
+    /// The first entry from `from` on that has changes and is stamped at a time or later. Errors: also if a chunk is missing that
+    /// may have such an entry.
     pub(super) async fn first_since(&self, from: u64, ms: u64) -> Result<Option<u64>, Error> {
-        let unreadable = |error| unreadable(self.node, &error);
-        // Stamps rise with the indexes. Every chunk that ends before `low` is too early, and `found` is not.
-        let (mut low, mut high, mut probe, mut found) = (from, self.offload.chunked + 1, from, None);
-        while low < high && ms < self.offload.before_ms {
-            let (names, is_all) = self.list(probe).await.map_err(unreadable)?;
+        if ms >= self.offload.before_ms {
+            return Ok(None);
+        }
+        let start = self.after_early_chunks(from, ms).await.map_err(|error| unreadable(self.node, &error))?;
+        self.first_in_chunk_at(start, ms).await.map_err(|error| self.unreadable_from(start, &error))
+    }
+
+    /// The index after the last listed chunk that ends before a time, or `from` if that is higher. Stamps rise with the indexes, so
+    /// all entries before that index are too early, whether their chunks exist or not.
+    async fn after_early_chunks(&self, from: u64, ms: u64) -> Result<u64, objects::Error> {
+        let mut low = from;
+        let mut high = self.offload.chunked + 1;
+        let mut probe = from;
+        while low < high {
+            let (names, is_all) = self.list(probe).await?;
             let early = names.partition_point(|name| name.stamp_ms < ms);
-            found = names.get(early).copied().or(found);
             match early.checked_sub(1).map(|at| names[at]) {
-                Some(_) if early < names.len() || is_all => break,
+                Some(last_early) if early < names.len() || is_all => return Ok(last_early.last + 1),
                 Some(last_early) => low = last_early.last + 1,
                 None => high = probe,
             }
             probe = low + high.saturating_sub(low) / 2;
         }
-        let Some(name) = found else { return Ok(None) };
-        let entries = self.entries(name).await.map_err(unreadable)?;
+        Ok(low)
+    }
+
+    /// The first entry from `start` on that is stamped at a time or later, if no chunk from there on ends before that time.
+    async fn first_in_chunk_at(&self, start: u64, ms: u64) -> Result<Option<u64>, objects::Error> {
+        if start > self.offload.chunked.min(self.offload.index) {
+            return Ok(None);
+        }
+        let entries = self.entries(self.chunk_at(start).await?).await?;
         let first =
-            entries.iter().find(|(index, payload)| *index >= from && entry::time_of(payload) >= Some(ms));
+            entries.iter().find(|(index, payload)| *index >= start && entry::time_of(payload) >= Some(ms));
         Ok(first.map(|(index, _)| *index).filter(|index| *index <= self.offload.index))
+    }
+
+    /// The last entry with records from `from` on that is stamped before a time, if younger entries follow it.
+    async fn last_record_before(&self, from: u64, ms: u64) -> Result<Option<u64>, objects::Error> {
+        let start = self.after_early_chunks(from, ms).await?;
+        let Some(young) = self.first_in_chunk_at(start, ms).await? else { return Ok(None) };
+        Ok(self.changes_end(from, young - 1).await?.map(|end| end.index))
     }
 
     /// Where the changes in `from..=last` end; `None`: there are none.
@@ -347,9 +388,10 @@ async fn trim(
         let ends = rollovers.chain(closed).filter(|(_, ms)| *ms < cutoff_ms).map(|(index, _)| index);
         let given_up = node.catalog().archive.kept_after(part.offload.history, group);
         // A chunk may span hours.
-        let last_old = match part.first_since(first, cutoff_ms).await? {
-            Some(young) => part.changes_end(first, young - 1).await.map_err(unreadable)?.map(|end| end.index),
-            None => None,
+        let last_old = match part.last_record_before(first, cutoff_ms).await {
+            // A hole must not keep the chunks before it from being trimmed.
+            Err(objects::Error::Missing(_)) => None,
+            found => found.map_err(unreadable)?,
         };
         chunks.chain(ends).chain(given_up).chain(last_old).max().map(|last| last.min(part.offload.index))
     };
