@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     model::{Corrupt, StreamViewType, id::Position},
-    stream::Rollover,
+    stream::{MisdatedSpans, Rollover},
 };
 
 /// The catalog forgets a stream soon after its last trim, so the ends of a few shards are enough.
@@ -44,6 +44,9 @@ pub struct State {
     pub offloaded: Option<Arc<Offload>>,
     /// The newest time stamp applied, ms since 1970.
     pub now_ms: u64,
+    /// When the log's time was ahead of the clock. Since format 17.
+    #[serde(default, skip_serializing_if = "MisdatedSpans::is_empty")]
+    pub misdated: MisdatedSpans,
     /// The number of items, modulo 2^64: see [`Self::size`].
     pub items: u64,
     /// Their total size in bytes, as DynamoDB counts it.
@@ -405,6 +408,10 @@ impl State {
             }
             Control::Stamp { .. } | Control::Due(_) | Control::KnownCheckpoints { .. } => ApplyOutcome::Items,
             Control::Digest { is_urgent } => ApplyOutcome::Digest { is_urgent },
+            Control::Misdated(span) => {
+                self.misdated.add(span);
+                ApplyOutcome::Items
+            }
             Control::DeleteTable { cluster_id } => {
                 self.deleted_in = Some(cluster_id);
                 ApplyOutcome::Items

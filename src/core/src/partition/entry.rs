@@ -41,6 +41,7 @@ use crate::model::{
     Corrupt, StreamViewType, TraceParent, Writer, format, format1,
     id::{CallId, GroupId, HistoryId, TransactionId, TransactionInfo},
 };
+use crate::stream::MisdatedSpan;
 
 const KIND_CHANGES: u8 = 1;
 /// Control entries of version 0.1.
@@ -188,6 +189,8 @@ pub enum Control {
         /// Whether an operator waits for the result.
         is_urgent: bool,
     },
+    /// The leader has found the log's time to be ahead of its clock. Since format 17.
+    Misdated(MisdatedSpan),
 }
 
 impl Control {

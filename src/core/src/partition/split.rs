@@ -117,6 +117,7 @@ impl State {
             trimmed: Some(at.index),
             trimmed_end: Some(Offset::default()),
             now_ms: seal.now_ms,
+            misdated: self.misdated.clone(),
             items: size.items,
             bytes: size.bytes,
             locks,

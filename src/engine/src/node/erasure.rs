@@ -99,6 +99,7 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
         | Control::KnownCheckpoints { .. } => true,
         Control::OpenShard { .. }
         | Control::Digest { .. }
+        | Control::Misdated(_)
         | Control::CloseShard { .. }
         | Control::Trim { .. }
         | Control::Indexes(_)

@@ -35,6 +35,7 @@ use watertable_core::{
         id::{NodeId, Position, TableId},
     },
     partition::{Checkpoints, Control, IndexState, Overlay, backfill_expiry, entry, table_range},
+    stream::MisdatedSpan,
 };
 use watertable_log::Log;
 use watertable_raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls};
@@ -556,10 +557,17 @@ impl ReplicaLoop {
             let entry = shard_change(table, &state, |stream| stream.shards.contains_key(&group))?;
             return self.term.begin_schema_change(entry);
         }
-        match table.deleted_ms.and_then(|_| deletion::due_entry(&catalog, group, &state)) {
-            Some(entry) => self.term.begin_schema_change(entry),
-            None => self.term.next_schema_change(table, self.range, &state),
+        if let Some(entry) = table.deleted_ms.and_then(|_| deletion::due_entry(&catalog, group, &state)) {
+            return self.term.begin_schema_change(entry);
         }
+        if let Some(entry) = self.term.next_schema_change(table, self.range, &state) {
+            return Some(entry);
+        }
+        // Only the records of streams are selected by their times.
+        let may_note = catalog.format >= format::MISDATED_SPANS && state.open_shard().is_some();
+        let span = MisdatedSpan::beginning(self.context.environment.now_ms(), state.now_ms)?;
+        let is_due = may_note && !state.misdated.covers(span) && !self.context.log.is_full();
+        self.term.begin_schema_change(is_due.then_some(Control::Misdated(span))?)
     }
 
     fn is_table_deleted(&self) -> bool {
@@ -668,6 +676,7 @@ fn frees_space(control: &Control) -> bool {
         | Control::BackfillExpiry { .. }
         | Control::Due(_)
         | Control::Digest { .. }
+        | Control::Misdated(_)
         | Control::KnownCheckpoints { .. } => false,
         Control::Split { .. } | Control::Recount(_) | Control::Rollover | Control::Stamp { .. } => false,
     }

@@ -8,7 +8,7 @@ use watertable_core::{
     catalog::{Stream, StreamStatus, Table},
     model::{format, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     search::{Order, Stretch},
-    stream::{Cursor, RecordBuilder, Start, StreamArn},
+    stream::{Cursor, MisdatedSpan, MisdatedSpans, RecordBuilder, Start, StreamArn},
 };
 use watertable_raft::PartitionState;
 
@@ -39,6 +39,8 @@ pub(crate) struct Bounds {
     /// Whether none of its own records is trimmed.
     pub is_whole: bool,
     pub newest_ms: u64,
+    #[serde(default)]
+    pub misdated: MisdatedSpans,
 }
 
 impl PartitionRequest for GetBounds {
@@ -65,7 +67,11 @@ impl PartitionRequest for GetBounds {
                 node.run_blocking(stamp).await?.unwrap_or(state.now_ms) + 1
             }
         };
+        // The log may be ahead without having noted that yet.
+        let mut misdated = state.misdated.clone();
+        MisdatedSpan::beginning(node.now_ms(), state.now_ms).into_iter().for_each(|span| misdated.add(span));
         Ok(Bounds {
+            misdated,
             changes,
             since_ms,
             is_whole: state.has_all_from(shard.opened + 1, 0),
@@ -83,6 +89,8 @@ pub(crate) struct Extent {
     pub complete_from_ms: u64,
     /// The latest stamp in any of the logs.
     pub newest_ms: u64,
+    /// When the time of any of the logs was ahead of the clock.
+    pub misdated: MisdatedSpans,
 }
 
 /// A stream that is being searched.
@@ -162,7 +170,8 @@ impl StreamSearch {
                 None => stream.ended_ms.filter(|_| !stream.is_discarded()).unwrap_or(self.node.now_ms()),
             };
             extent.complete_from_ms = extent.complete_from_ms.max(since_ms);
-            if let Some(Bounds { changes, newest_ms, .. }) = bounds.clone() {
+            if let Some(Bounds { changes, newest_ms, misdated, .. }) = bounds.clone() {
+                misdated.iter().for_each(|span| extent.misdated.add(span));
                 extent.newest_ms = extent.newest_ms.max(newest_ms);
                 extent.stretches.push(Stretch { group, rest: changes, reached_ms: None, scale: 2 });
             }
