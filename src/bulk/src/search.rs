@@ -29,6 +29,9 @@ pub struct SelectionFlags {
     /// Only the changes made with the access key of this name. The table must record writers: see `stream writers`.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     writer: Option<String>,
+    /// Select by the times in the records, even where a clock that was ahead has made those times wrong.
+    #[arg(long)]
+    by_log_time: bool,
 }
 
 impl SelectionFlags {
@@ -46,6 +49,7 @@ impl SelectionFlags {
             key: key.map(|key| Item::from_encoded(codec::encoded(&key))),
             filters: self.patterns()?,
             text: self.text.clone().unwrap_or_default(),
+            by_log_time: self.by_log_time,
         })
     }
 
@@ -85,6 +89,7 @@ impl SelectionFlags {
         flags
             .into_iter()
             .flat_map(|(flag, values)| values.iter().map(move |value| quoted(flag, value)))
+            .chain(self.by_log_time.then(|| "--by-log-time".to_owned()))
             .collect()
     }
 }
@@ -120,7 +125,7 @@ pub async fn warn_of_unrecorded_writers(
         );
         return Ok(());
     }
-    let selection = Some(RecordSelection { from_ms, ..RecordSelection::default() });
+    let selection = Some(RecordSelection { from_ms, by_log_time: true, ..RecordSelection::default() });
     let first = Search { stream_arn: stream_arn.to_owned(), selection, limit: 1, ..Search::default() };
     let page = client.search_records(&first).await?;
     if page.records.first().is_some_and(|(_, record)| record.writer.is_none()) {

@@ -96,7 +96,8 @@ pub use process::{HandlerError, HandlerOutput, OnError, ProcessError, Processor}
 pub use query::{Page, Query, Scan};
 pub use record::{Record, SequenceNumber};
 pub use search::{
-    RecordSelection, Search, SearchPage, Undo, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest,
+    RecordSelection, Search, SearchPage, Undo, UndoConflict, UndoItem, UndoOutcome, UndoPhase, UndoReport,
+    UndoRequest,
 };
 pub use statements::{Executed, Statement};
 pub use streams::{RecordsPage, Shard, Start, Stream, StreamName};

@@ -54,7 +54,9 @@ pub struct UndoReport {
     pub counts: BTreeMap<UndoOutcome, u64>,
     /// Some kinds of those that are put back.
     pub effects: v1::UndoEffects,
-    /// Further items: all that are left alone, and a few that are put back.
+    /// How many of the conflicts an undo by attribute would resolve.
+    pub resolvable_conflicts: u64,
+    /// Further items: all that are left alone or had a conflict, and a few others that are put back.
     pub items: Vec<UndoItem>,
 }
 
@@ -66,10 +68,37 @@ pub struct UndoItem {
     pub key: Item,
     /// What becomes of it.
     pub outcome: UndoOutcome,
-    /// If it is put back, and existed: the item before the selected changes.
+    /// If it is put back or has a conflict, and existed: the item before the selected changes.
     pub before: Option<Item>,
-    /// If it is put back, exists, and the stream shows new images: the item after them.
+    /// If it is put back or has a conflict, exists, and the stream shows new images: the item after them.
     pub after: Option<Item>,
+    /// Present if a change that is not selected has followed a selected one.
+    pub conflict: Option<UndoConflict>,
+}
+
+/// An item that cannot be put back as a whole.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct UndoConflict {
+    /// If the item exists, and the stream shows new images: the item as the undo has found it.
+    pub current: Option<Item>,
+    /// The attributes that the selected changes altered. Empty if the item was created or deleted meanwhile.
+    pub attributes: Vec<String>,
+    /// Those of the attributes that another change has altered, too.
+    pub overwritten_attributes: Vec<String>,
+    /// Whether an undo by attribute resolves the conflict.
+    pub resolvable: bool,
+}
+
+impl UndoConflict {
+    fn from_wire(conflict: &v1::UndoConflict) -> Result<Self, Error> {
+        Ok(Self {
+            current: conflict.current.as_ref().map(decode).transpose()?,
+            attributes: conflict.attributes.clone(),
+            overwritten_attributes: conflict.overwritten_attributes.clone(),
+            resolvable: conflict.resolvable,
+        })
+    }
 }
 
 /// An undo or its plan. Dropping it stops the undo.
@@ -135,6 +164,7 @@ impl Undo {
                 outcome: item.outcome(),
                 before: item.before.as_ref().map(decode).transpose()?,
                 after: item.after.as_ref().map(decode).transpose()?,
+                conflict: item.conflict.as_ref().map(UndoConflict::from_wire).transpose()?,
             })
         };
         Ok(UndoReport {
@@ -142,6 +172,7 @@ impl Undo {
             progress: response.progress,
             to_ms: response.to_ms,
             changes: response.changes,
+            resolvable_conflicts: response.resolvable_conflicts,
             effects: response.effects.unwrap_or_default(),
             counts: response.counts.iter().map(|count| (count.outcome(), count.items)).collect(),
             items: response.items.iter().map(item).collect::<Result<_, Error>>()?,

@@ -4,6 +4,9 @@
 //! *trail* of each item that has a selected change. Transactions tie items into *groups*: the connected components, found by
 //! union-find. A group is put back in one transaction or not at all, so an undo that is killed leaves no part of one.
 //!
+//! An item with a later change that is not selected is a conflict. An undo *by attribute* still puts back the attributes that the
+//! selected changes have altered, if each has the value that those changes left (`attributes`).
+//!
 //! All of that is in a [`Scratch`] store, and each call does a bounded amount of work.
 //!
 //! | key | value |
@@ -12,9 +15,13 @@
 //! | `i`, an item's key | its trail |
 //! | `m`, the root of a group, an item's key | nothing: the item is a member |
 
+mod attributes;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use self::attributes::Alterations;
+pub use self::attributes::{AlteredAttribute, are_back_in, put_back};
 use crate::{
     model::{
         Corrupt,
@@ -77,6 +84,8 @@ pub enum Outcome {
 pub struct Rules {
     /// Whether parts of transactions may be undone.
     pub allows_partial: bool,
+    /// Whether conflicts are put back by attribute, where that is possible.
+    pub by_attribute: bool,
     /// Items that have expired by this setting at this time, seconds since 1970, are left alone.
     pub expiry: Option<(Expiry, u64)>,
 }
@@ -94,11 +103,26 @@ pub struct Reversal {
     pub changes: u64,
     /// What becomes of it.
     pub outcome: Outcome,
+    /// Present if the item cannot be put back as a whole, because of a change that is not selected.
+    pub conflict: Option<Conflict>,
+}
+
+/// What is known of an item that a change has altered after a selected one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Conflict {
+    /// The item as it is now.
+    pub current: Option<Bytes>,
+    /// The attributes that the selected changes have altered. Empty if the item was created or deleted since the first of them.
+    pub attributes: Vec<AlteredAttribute>,
+    /// Whether an undo by attribute puts these attributes back, or finds them put back.
+    pub is_resolvable: bool,
 }
 
 impl Reversal {
-    fn bytes(&self) -> usize {
-        [&self.key].into_iter().chain(&self.before).chain(&self.after).map(Bytes::len).sum()
+    /// The size of its items.
+    pub fn bytes(&self) -> usize {
+        let current = self.conflict.iter().flat_map(|conflict| &conflict.current);
+        [&self.key].into_iter().chain(&self.before).chain(&self.after).chain(current).map(Bytes::len).sum()
     }
 }
 
@@ -121,12 +145,43 @@ struct Trail {
     is_back: bool,
     /// One of its selected transactions.
     transaction: Option<TransactionKey>,
+    /// Once it is overwritten: the item after the last change of all.
+    current: Option<Bytes>,
+    /// Once it is overwritten: what the selected changes have altered. Absent if the item did not exist all the time.
+    alterations: Option<Alterations>,
 }
 
 impl Trail {
     fn cancels_out(&self) -> bool {
         self.before == self.after && !self.is_interleaved
     }
+
+    /// Follows the attributes through a change that is not selected, or that comes after such a change.
+    fn follow_attributes(&mut self, record: &Record, is_selected: bool) -> Result<(), Corrupt> {
+        if let (false, Some(before), Some(after)) = (self.is_overwritten, &self.before, &self.after) {
+            self.alterations.insert(Alterations::default()).add(before, after)?;
+        }
+        self.current.clone_from(&record.new_image);
+        match (&mut self.alterations, &record.old_image, &record.new_image) {
+            (Some(alterations), Some(old), Some(new)) if is_selected => alterations.add(old, new)?,
+            (_, Some(_), Some(_)) => {}
+            _ => self.alterations = None,
+        }
+        Ok(())
+    }
+
+    /// The bytes that the write takes which puts the item back.
+    fn write_bytes(&self) -> usize {
+        self.before.iter().chain(&self.after).chain(&self.current).map(Bytes::len).max().unwrap_or(0)
+    }
+}
+
+/// What would become of an item that is in no group.
+struct Judgement {
+    trail: Trail,
+    /// If only whole items are put back.
+    whole: Outcome,
+    by_attribute: Outcome,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -140,21 +195,45 @@ struct Group {
     transactions: u64,
     /// The changes of its transactions that are not selected, or are in other tables.
     missing: u64,
-    /// Whether one of its items cannot be put back.
+    /// Its items, if only whole ones are put back.
+    whole: Members,
+    /// Its items in an undo by attribute.
+    by_attribute: Members,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Members {
+    /// Whether one of the items cannot be put back.
     is_blocked: bool,
     /// The items that can, and their bytes.
     items: usize,
     bytes: usize,
 }
 
+impl Members {
+    fn add(&mut self, outcome: Outcome, bytes: usize) {
+        if outcome == Outcome::Restored {
+            self.items += 1;
+            self.bytes += bytes;
+        } else {
+            // Also if a later change has brought the item back: that may have been half of another transaction.
+            self.is_blocked = true;
+        }
+    }
+}
+
 impl Group {
+    fn members(self, by_attribute: bool) -> Members {
+        if by_attribute { self.by_attribute } else { self.whole }
+    }
+
     /// Why it cannot be put back in one transaction.
-    fn obstacle(self) -> Option<Outcome> {
-        if self.missing > 0 || self.is_blocked {
+    fn obstacle(self, by_attribute: bool) -> Option<Outcome> {
+        let Members { is_blocked, items, bytes } = self.members(by_attribute);
+        if self.missing > 0 || is_blocked {
             return Some(Outcome::PartialTransaction);
         }
-        (self.items > TRANSACTION_ITEMS_MAX || self.bytes > TRANSACTION_BYTES_MAX)
-            .then_some(Outcome::LargeGroup)
+        (items > TRANSACTION_ITEMS_MAX || bytes > TRANSACTION_BYTES_MAX).then_some(Outcome::LargeGroup)
     }
 }
 
@@ -188,8 +267,13 @@ impl Ledger {
                 is_interleaved: false,
                 is_back: false,
                 transaction: None,
+                current: None,
+                alterations: None,
             },
         };
+        if trail.is_overwritten || !is_selected {
+            trail.follow_attributes(&record, is_selected)?;
+        }
         trail.is_back = record.new_image == trail.before;
         if is_selected {
             trail.is_interleaved = trail.is_overwritten;
@@ -251,18 +335,15 @@ impl Ledger {
                 self.position = ITEM.to_vec();
                 return Ok(true);
             };
-            let (trail, reversal) = self.judge(&key[ITEM.len()..])?;
+            let judgement = self.judge(&key[ITEM.len()..])?;
             self.position = key;
+            let trail = &judgement.trail;
             let Some(transaction) = trail.transaction.filter(|_| !trail.cancels_out()) else { continue };
             let (root, mut group) = self.find(transaction)?;
-            if reversal.outcome == Outcome::Restored {
-                group.items += 1;
-                group.bytes +=
-                    reversal.before.iter().chain(&reversal.after).map(Bytes::len).max().unwrap_or(0);
-                self.scratch.put([MEMBER, &root, &reversal.key].concat(), Bytes::new())?;
-            } else {
-                // Also if a later change has brought the item back: that may have been half of another transaction.
-                group.is_blocked = true;
+            group.whole.add(judgement.whole, trail.write_bytes());
+            group.by_attribute.add(judgement.by_attribute, trail.write_bytes());
+            if self.outcome(&judgement) == Outcome::Restored {
+                self.scratch.put([MEMBER, &root, &self.position[ITEM.len()..]].concat(), Bytes::new())?;
             }
             self.store([GROUP, &root].concat(), &Link::Root(group))?;
         }
@@ -290,41 +371,93 @@ impl Ledger {
 
     /// The item at the position, unless it comes with its group.
     fn single(&self) -> Result<Unit, Error> {
-        let (trail, reversal) = self.judge(&self.position[ITEM.len()..])?;
-        let is_member = trail.transaction.is_some() && reversal.outcome == Outcome::Restored;
+        let (transaction, reversal) = self.reversal(&self.position[ITEM.len()..])?;
+        let is_member = transaction.is_some() && reversal.outcome == Outcome::Restored;
         Ok(if is_member { Vec::new() } else { vec![reversal] })
     }
 
     /// The member at the position, with the rest of its group if that is put back together.
     fn members(&mut self) -> Result<Unit, Error> {
         let prefix = MEMBER.len() + size_of::<TransactionKey>();
-        let (trail, mut first) = self.judge(&self.position[prefix..])?;
-        let (_, group) = self.find(trail.transaction.ok_or(DAMAGED)?)?;
-        if let Some(obstacle) = group.obstacle() {
+        let (transaction, mut first) = self.reversal(&self.position[prefix..])?;
+        let (_, group) = self.find(transaction.ok_or(DAMAGED)?)?;
+        if let Some(obstacle) = group.obstacle(self.rules.by_attribute) {
             first.outcome = if self.rules.allows_partial { Outcome::Restored } else { obstacle };
             return Ok(vec![first]);
         }
         let mut unit = vec![first];
-        while unit.len() < group.items && self.advance()? {
-            unit.push(self.judge(&self.position[prefix..])?.1);
+        while unit.len() < group.members(self.rules.by_attribute).items && self.advance()? {
+            unit.push(self.reversal(&self.position[prefix..])?.1);
         }
         Ok(unit)
     }
 
-    /// What would become of an item that is in no group.
-    fn judge(&self, key: &[u8]) -> Result<(Trail, Reversal), Error> {
+    fn judge(&self, key: &[u8]) -> Result<Judgement, Error> {
         let trail: Trail = self.load(&[ITEM, key].concat())?.ok_or(DAMAGED)?;
-        let outcome = match (&self.rules.expiry, &trail.before) {
+        let whole = match &trail.before {
             _ if trail.is_interleaved => Outcome::Conflict,
             _ if trail.is_back || trail.cancels_out() => Outcome::Unchanged,
             _ if trail.is_overwritten => Outcome::Conflict,
-            (Some((expiry, now_secs)), Some(item)) if expiry.has_expired(item, *now_secs)? => {
-                Outcome::Expired
-            }
+            Some(item) if self.has_expired(item)? => Outcome::Expired,
             _ => Outcome::Restored,
         };
-        let (before, after, changes) = (trail.before.clone(), trail.after.clone(), trail.changes);
-        Ok((trail, Reversal { key: Bytes::copy_from_slice(key), before, after, changes, outcome }))
+        let by_attribute = if whole == Outcome::Conflict { self.judge_attributes(&trail)? } else { whole };
+        Ok(Judgement { trail, whole, by_attribute })
+    }
+
+    /// What an undo by attribute makes of a conflict.
+    fn judge_attributes(&self, trail: &Trail) -> Result<Outcome, Corrupt> {
+        let (Some(alterations), Some(current)) = (&trail.alterations, &trail.current) else {
+            return Ok(Outcome::Conflict);
+        };
+        let attributes = alterations.remaining();
+        if attributes.iter().any(|attribute| attribute.is_interleaved) {
+            return Ok(Outcome::Conflict);
+        }
+        if are_back_in(&attributes, current)? {
+            return Ok(Outcome::Unchanged);
+        }
+        for attribute in &attributes {
+            if attribute.is_overwritten_in(current)? {
+                return Ok(Outcome::Conflict);
+            }
+        }
+        let would_expire =
+            self.rules.expiry.is_some() && self.has_expired(&put_back(&attributes, current)?)?;
+        Ok(if would_expire { Outcome::Expired } else { Outcome::Restored })
+    }
+
+    fn has_expired(&self, item: &Bytes) -> Result<bool, Corrupt> {
+        self.rules.expiry.as_ref().map_or(Ok(false), |(expiry, now_secs)| expiry.has_expired(item, *now_secs))
+    }
+
+    fn outcome(&self, judgement: &Judgement) -> Outcome {
+        if self.rules.by_attribute { judgement.by_attribute } else { judgement.whole }
+    }
+
+    /// An item as if it were in no group, and one of its selected transactions.
+    fn reversal(&self, key: &[u8]) -> Result<(Option<TransactionKey>, Reversal), Error> {
+        let judgement = self.judge(key)?;
+        let outcome = self.outcome(&judgement);
+        let is_conflict = judgement.whole == Outcome::Conflict;
+        let is_resolvable = is_conflict && self.is_resolvable(&judgement)?;
+        let Trail { before, after, changes, transaction, current, alterations, .. } = judgement.trail;
+        let attributes = || alterations.map(|alterations| alterations.remaining()).unwrap_or_default();
+        let conflict = is_conflict.then(|| Conflict { current, attributes: attributes(), is_resolvable });
+        Ok((
+            transaction,
+            Reversal { key: Bytes::copy_from_slice(key), before, after, changes, outcome, conflict },
+        ))
+    }
+
+    fn is_resolvable(&self, Judgement { trail, by_attribute, .. }: &Judgement) -> Result<bool, Error> {
+        Ok(match (by_attribute, trail.transaction) {
+            (Outcome::Restored, Some(transaction)) => {
+                self.rules.allows_partial || self.find(transaction)?.1.obstacle(true).is_none()
+            }
+            (Outcome::Restored | Outcome::Unchanged, _) => true,
+            _ => false,
+        })
     }
 
     fn load<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Error> {

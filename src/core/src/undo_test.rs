@@ -4,7 +4,10 @@ use proptest::{collection::vec, prelude::*};
 
 use super::{Outcome::*, *};
 use crate::{
-    model::id::{GroupId, TransactionId, TransactionInfo},
+    model::{
+        AttributeName, AttributeValue, codec,
+        id::{GroupId, TransactionId, TransactionInfo},
+    },
     stream::{EventName, Numbering},
 };
 
@@ -27,16 +30,44 @@ impl Scratch for BTreeMap<Vec<u8>, Bytes> {
 type Booking = (Vec<(u8, i64)>, bool);
 
 fn image(amount: i64) -> Option<Bytes> {
-    (amount != 0).then(|| amount.to_be_bytes().to_vec().into())
+    (amount != 0).then(|| item(&[("amount", amount)]))
 }
 
 fn amount(image: Option<&Bytes>) -> i64 {
-    image.map_or(0, |image| i64::from_be_bytes(image[..].try_into().unwrap()))
+    image.map_or(0, |image| match codec::decode_item(image).unwrap().get("amount") {
+        Some(AttributeValue::S(amount)) => amount.parse().unwrap(),
+        other => panic!("{other:?}"),
+    })
+}
+
+fn item(attributes: &[(&str, i64)]) -> Bytes {
+    let attribute = |(name, value): &(&str, i64)| {
+        (AttributeName::parse(name).unwrap(), AttributeValue::S(value.to_string()))
+    };
+    codec::encoded(&attributes.iter().map(attribute).collect())
+}
+
+fn record(account: u8, old_image: Option<Bytes>, new_image: Option<Bytes>) -> Record {
+    Record {
+        sequence_number: Numbering::new(GroupId(1), 0).number(1, 0),
+        event_id: 0,
+        event_name: EventName::Modify,
+        created_ms: 0,
+        committed_ms: 0,
+        keys: vec![account].into(),
+        old_image,
+        new_image,
+        size_bytes: 0,
+        writer: None,
+        is_copy: false,
+        is_expiry: false,
+        transaction: None,
+    }
 }
 
 /// The accounts at the end, and the plan. Account 255 is in another table.
 fn plan(bookings: &[Booking], allows_partial: bool) -> (BTreeMap<u8, i64>, Vec<Unit>) {
-    let mut ledger = Ledger::new(Box::new(BTreeMap::new()), Rules { allows_partial, expiry: None });
+    let mut ledger = Ledger::new(Box::new(BTreeMap::new()), Rules { allows_partial, ..Rules::default() });
     let (mut accounts, mut records) = (BTreeMap::new(), Vec::new());
     for (id, (parts, is_selected)) in (0..).zip(bookings) {
         let info = TransactionInfo { transaction: TransactionId(id), changes: parts.len() as u32 };
@@ -44,19 +75,8 @@ fn plan(bookings: &[Booking], allows_partial: bool) -> (BTreeMap<u8, i64>, Vec<U
             let balance = accounts.entry(*account).or_default();
             *balance += added;
             let record = Record {
-                sequence_number: Numbering::new(GroupId(1), 0).number(1, 0),
-                event_id: 0,
-                event_name: EventName::Modify,
-                created_ms: 0,
-                committed_ms: 0,
-                keys: vec![*account].into(),
-                old_image: image(*balance - added),
-                new_image: image(*balance),
-                size_bytes: 0,
-                writer: None,
-                is_copy: false,
-                is_expiry: false,
                 transaction: (parts.len() > 1).then_some(info),
+                ..record(*account, image(*balance - added), image(*balance))
             };
             records.push((record, *is_selected));
         }
@@ -130,4 +150,59 @@ proptest! {
             prop_assert!(accounts.values().all(|balance| *balance == 0));
         }
     }
+}
+
+/// An item with the price 12 and the stock 5 goes through these versions, of which some are selected. Returns the outcome of an undo
+/// by attribute, and the item after that undo.
+fn by_attribute(versions: &[(Option<(i64, i64)>, bool)]) -> (Outcome, Option<Bytes>) {
+    let [plain, reversal] = [false, true].map(|by_attribute| {
+        let mut ledger = Ledger::new(Box::new(BTreeMap::new()), Rules { by_attribute, ..Rules::default() });
+        let mut old = product(12, 5);
+        for (version, is_selected) in versions {
+            let new = version.and_then(|(price, stock)| product(price, stock));
+            ledger.add(record(1, old, new.clone()), *is_selected).unwrap();
+            old = new;
+        }
+        while !ledger.settle().unwrap() {}
+        ledger.units().unwrap().unwrap().remove(0).remove(0)
+    });
+    assert_eq!(plain.outcome, Conflict);
+    assert_eq!(
+        plain.conflict.unwrap().is_resolvable,
+        reversal.outcome != Conflict,
+        "the plain plan foretells the outcome"
+    );
+    let conflict = reversal.conflict.unwrap();
+    let result = conflict.current.filter(|_| reversal.outcome == Restored);
+    (reversal.outcome, result.map(|current| put_back(&conflict.attributes, &current).unwrap()))
+}
+
+/// A price of -1 stands for an item without a price.
+fn product(price: i64, stock: i64) -> Option<Bytes> {
+    Some(if price == -1 { item(&[("stock", stock)]) } else { item(&[("price", price), ("stock", stock)]) })
+}
+
+#[test]
+fn later_changes_of_other_attributes_are_kept() {
+    let bad = |price, stock| (Some((price, stock)), true);
+    let good = |price, stock| (Some((price, stock)), false);
+    assert_eq!(by_attribute(&[bad(0, 5), good(0, 4)]), (Restored, product(12, 4)));
+    assert_eq!(by_attribute(&[bad(-1, 5), good(-1, 4)]), (Restored, product(12, 4)));
+    assert_eq!(by_attribute(&[bad(0, 5), good(0, 4), bad(1, 4), good(1, 3)]), (Restored, product(12, 3)));
+    assert_eq!(
+        by_attribute(&[bad(0, 5), good(0, 4), good(12, 4)]),
+        (Unchanged, None),
+        "an undo can be repeated"
+    );
+}
+
+#[test]
+fn no_later_change_of_the_same_attribute_is_taken_back() {
+    let bad = |price, stock| (Some((price, stock)), true);
+    let good = |price, stock| (Some((price, stock)), false);
+    assert_eq!(by_attribute(&[bad(0, 5), good(3, 5)]).0, Conflict);
+    assert_eq!(by_attribute(&[bad(0, 5), good(3, 5), bad(0, 5)]).0, Conflict);
+    assert_eq!(by_attribute(&[bad(0, 0), good(0, 1)]).0, Conflict, "the change altered both attributes");
+    assert_eq!(by_attribute(&[bad(0, 5), (None, false), good(0, 4)]).0, Conflict, "it is another item");
+    assert_eq!(by_attribute(&[(None, true), good(0, 4)]).0, Conflict);
 }

@@ -21,8 +21,10 @@ use super::{error::status, items::key_in, streams::record_out};
 pub(super) type Reports = BoxStream<'static, Result<v1::UndoResponse, Status>>;
 
 fn selection_in(selection: Option<v1::RecordSelection>) -> Result<Selection, Error> {
-    let v1::RecordSelection { from_ms, to_ms, key, filters, text } = selection.unwrap_or_default();
-    Ok(Selection { from_ms, to_ms, key: key.map(|key| key_in(Some(key))).transpose()?, filters, text })
+    let v1::RecordSelection { from_ms, to_ms, key, filters, text, by_log_time } =
+        selection.unwrap_or_default();
+    let key = key.map(|key| key_in(Some(key))).transpose()?;
+    Ok(Selection { from_ms, to_ms, key, filters, text, by_log_time })
 }
 
 pub(super) async fn page(
@@ -64,6 +66,7 @@ pub(super) async fn undo(caller: &Guarded, request: v1::UndoRequest, writes: boo
         selection: selection_in(request.selection)?,
         allows_partial: request.partial_transactions,
         allows_expired: request.expired,
+        by_attribute: request.by_attribute,
         writes,
     };
     let reports = ReceiverStream::new(undo::begin(caller, request).await?);
@@ -71,8 +74,8 @@ pub(super) async fn undo(caller: &Guarded, request: v1::UndoRequest, writes: boo
 }
 
 fn report_out(report: Report) -> v1::UndoResponse {
-    let Report { phase, progress, to_ms, changes, counts, effects, items } = report;
-    let undo::Effects { deleted, recreated, changed_repeatedly } = effects;
+    let Report { phase, progress, to_ms, changes, counts, effects, resolvable, items } = report;
+    let undo::Effects { deleted, recreated, changed_repeatedly, by_attribute } = effects;
     let phase = match phase {
         Phase::Reading => v1::undo_response::Phase::Reading,
         Phase::Planning => v1::undo_response::Phase::Planning,
@@ -87,6 +90,12 @@ fn report_out(report: Report) -> v1::UndoResponse {
         outcome: outcome_out(item.outcome).into(),
         before: item.before.map(Item::from_encoded),
         after: item.after.map(Item::from_encoded),
+        conflict: item.conflict.map(|conflict| v1::UndoConflict {
+            current: conflict.current.map(Item::from_encoded),
+            attributes: conflict.attributes,
+            overwritten_attributes: conflict.overwritten,
+            resolvable: conflict.is_resolvable,
+        }),
     });
     v1::UndoResponse {
         phase: phase.into(),
@@ -95,7 +104,8 @@ fn report_out(report: Report) -> v1::UndoResponse {
         changes,
         counts: counts.collect(),
         items: items.collect(),
-        effects: Some(v1::UndoEffects { deleted, recreated, changed_repeatedly }),
+        resolvable_conflicts: resolvable,
+        effects: Some(v1::UndoEffects { deleted, recreated, changed_repeatedly, by_attribute }),
     }
 }
 

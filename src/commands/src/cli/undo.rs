@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, io::Write};
 
-use serde_json::json;
-use watertable_client::{Kind, Undo, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest};
+use serde_json::{Value, json};
+use watertable_client::{
+    Kind, Undo, UndoConflict, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest,
+};
 use watertable_core::model::TableName;
 
 use super::{
@@ -60,7 +62,8 @@ const OUTCOMES: [(UndoOutcome, &str, &str, &str); 7] = [
     after_help = "Examples:\n  watertable undo airports --from 10m\n  watertable undo airports --from \
     2026-01-31T14:02:00Z --to 2026-01-31T14:05:00Z --filter '{\"eventName\": [\"REMOVE\"]}' --yes\n\n\
     An undo overwrites each selected item with its version from before the first selected change.\n\
-    If the item did not exist then, the undo deletes it. An item with a later change that is not selected is left alone.\n\
+    If the item did not exist then, the undo deletes it. An item with a later change that is not selected is left alone,\n\
+    unless you give --by-attribute.\n\
     The undo's writes are ordinary changes: triggers and consumers get them, and a second undo can take them back."
 )]
 pub(super) struct Arguments {
@@ -74,6 +77,10 @@ pub(super) struct Arguments {
     to: Option<u64>,
     #[command(flatten)]
     selection: SelectionFlags,
+    /// If an item has a later change, put back only the attributes that the selected changes altered. Each of these
+    /// attributes must still have the value that those changes left.
+    #[arg(long)]
+    by_attribute: bool,
     /// Also put items back if that undoes only part of a transaction. The transaction's other changes are kept.
     #[arg(long)]
     partial_transactions: bool,
@@ -97,6 +104,7 @@ impl Arguments {
         words.extend(global.ca.iter().map(|path| quoted("ca", &path.to_string_lossy())));
         let flags = [
             ("--dynamodb-json", matches!(self.form.form(), Form::Typed)),
+            ("--by-attribute", self.by_attribute),
             ("--partial-transactions", self.partial_transactions),
             ("--expired", self.expired),
             ("--yes", true),
@@ -118,6 +126,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         selection: Some(selection),
         partial_transactions: arguments.partial_transactions,
         expired: arguments.expired,
+        by_attribute: arguments.by_attribute,
     };
     let mut undo =
         if arguments.yes { client.undo(&request).await? } else { client.plan_undo(&request).await? };
@@ -136,6 +145,23 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let followed = printer.follow(&mut undo).await;
     drop(undo);
     printer.finish(followed)
+}
+
+fn conflict_json(conflict: &UndoConflict, form: Form) -> Value {
+    json!({
+        "current": conflict.current.as_ref().map(|item| form.write(item)),
+        "attributes": conflict.attributes,
+        "overwrittenAttributes": conflict.overwritten_attributes,
+        "resolvable": conflict.resolvable,
+    })
+}
+
+/// What follows the key of a conflict.
+fn cause_of(conflict: &UndoConflict) -> String {
+    if conflict.overwritten_attributes.is_empty() {
+        return String::new();
+    }
+    format!("  another change has also altered {}", json!(conflict.overwritten_attributes))
 }
 
 /// Prints items as they come: there may be more than fit into memory.
@@ -184,11 +210,17 @@ impl Printer {
         let key = form.write(&item.key);
         if self.output == Output::Json {
             let [before, after] = [&item.before, &item.after].map(|it| it.as_ref().map(|it| form.write(it)));
-            write!(
-                lines(),
-                "{comma}{}",
-                json!({ "key": key, "outcome": name, "before": before, "after": after })
-            )?;
+            let mut document = json!({ "key": key, "outcome": name, "before": before, "after": after });
+            if let Some(conflict) = &item.conflict {
+                document["conflict"] = conflict_json(conflict, form);
+            }
+            write!(lines(), "{comma}{document}")?;
+        } else if item.outcome == UndoOutcome::Unchanged {
+            // Only the JSON lists the conflicts that an earlier undo has resolved.
+        } else if let (UndoOutcome::Restored, Some(conflict)) = (item.outcome, &item.conflict) {
+            if *listed <= LISTED_MAX {
+                print_line(&format!("for example  {key} gets back only {}", json!(conflict.attributes)))?;
+            }
         } else if item.outcome == UndoOutcome::Restored {
             let change = match (&item.after, &item.before) {
                 (_, None) => "is deleted".to_owned(),
@@ -198,7 +230,8 @@ impl Printer {
             let cut = if change.chars().count() > EXAMPLE_CHARS_MAX { "..." } else { "" };
             print_line(&format!("for example  {key} {change:.EXAMPLE_CHARS_MAX$}{cut}"))?;
         } else if self.arguments.yes || *listed <= LISTED_MAX {
-            print_line(&format!("{label:<11}  {key}"))?;
+            let conflict = item.conflict.as_ref().filter(|_| item.outcome == UndoOutcome::Conflict);
+            print_line(&format!("{label:<11}  {key}{}", conflict.map(cause_of).unwrap_or_default()))?;
         } else if *listed == LISTED_MAX + 1 {
             print_line(&format!("{label:<11}  and more, which --output json lists"))?;
         }
@@ -247,6 +280,8 @@ impl Printer {
             "deleted": self.last.effects.deleted,
             "recreated": self.last.effects.recreated,
             "changedRepeatedly": self.last.effects.changed_repeatedly,
+            "byAttribute": self.last.effects.by_attribute,
+            "resolvableConflicts": self.last.resolvable_conflicts,
             "command": self.command,
         });
         let mut out = lines();
@@ -258,6 +293,10 @@ impl Printer {
         let effects = [
             (self.last.effects.deleted, "by deleting items that did not exist before the selected changes"),
             (self.last.effects.recreated, "by recreating items that the selected changes deleted"),
+            (
+                self.last.effects.by_attribute,
+                "by attribute: their later changes of other attributes are kept",
+            ),
             (
                 self.last.effects.changed_repeatedly,
                 "by undoing several changes of the same item: check that all of those changes were bad",
@@ -281,6 +320,10 @@ impl Printer {
             print_line(format!("{:>11}  {label:<11}  {meaning}", self.count(outcome)).trim_end())?;
             if outcome == UndoOutcome::Restored {
                 self.print_effects()?;
+            }
+            if let (UndoOutcome::Conflict, count @ 1..) = (outcome, self.last.resolvable_conflicts) {
+                let how = "can be resolved with --by-attribute: their later changes altered other attributes";
+                print_line(&format!("{:13}{count} of these {how}", ""))?;
             }
         }
         if self.count(UndoOutcome::Restored) == 0 {

@@ -50,7 +50,7 @@ pub(super) struct Expressions {
     pub filter: Option<Condition>,
     pub projection: Option<Projection>,
     /// The parameter the projection came from.
-    projected_by: &'static str,
+    pub projected_by: &'static str,
 }
 
 impl Leaves for Expressions {

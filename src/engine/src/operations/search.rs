@@ -14,7 +14,7 @@ use watertable_core::{
     delivery::{Filter, mistake_in},
     model::{Corrupt, Item, ItemKey},
     search::{Found, Merge, Order, Selector, Step, Stretch},
-    stream::{Cursor, EventName, Record, ShardId, StreamArn, token},
+    stream::{Cursor, EventName, MisdatedSpans, Record, ShardId, StreamArn, label_of, token},
 };
 
 use super::{invalid, page_size, streams};
@@ -45,9 +45,25 @@ pub struct Selection {
     pub key: Option<Item>,
     pub filters: Vec<String>,
     pub text: String,
+    /// Whether the times mean those in the records, also where a clock has made these wrong.
+    pub by_log_time: bool,
 }
 
 impl Selection {
+    /// Errors: `Invalid` if the range begins or ends in a span whose changes have wrong times.
+    pub(super) fn check_times(&self, misdated: &MisdatedSpans) -> Result<(), Error> {
+        let ends = [Some(self.from_ms), self.to_ms.map(|to_ms| to_ms.saturating_add(1))];
+        let cut = misdated.iter().find(|span| ends.iter().flatten().any(|end| span.is_cut_by(*end)));
+        let Some(span) = cut.filter(|_| !self.by_log_time) else { return Ok(()) };
+        let from = label_of(span.from_ms);
+        let until = label_of(span.until_ms);
+        Err(invalid(format!(
+            "a clock was ahead, so the changes from {from}Z to {until}Z all have a later time than their real one, and no time \
+             in between can tell them apart. Begin at {from}Z or earlier, give no end (a search takes --until-idle), and select \
+             the changes with --key, --filter or --writer. `stream tail --key` shows each version of an item"
+        )))
+    }
+
     /// Checks it against a stream. Also returns the hash of its key.
     pub(super) fn bind(
         &self,
@@ -147,6 +163,7 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
         }
         None => {
             let extent = search.locate(from_ms, to_ms.map(|ms| ms.saturating_add(LATE_MS)), hash).await?;
+            request.selection.check_times(&extent.misdated)?;
             let entries = extent.stretches.iter().map(Stretch::entries).sum();
             Token { stretches: extent.stretches, entries, complete_from_ms: extent.complete_from_ms }
         }

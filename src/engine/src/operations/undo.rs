@@ -2,6 +2,7 @@
 //!
 //! An undo lives as long as its call, and stores nothing. One that is repeated finds its earlier writes in the stream.
 
+mod listed;
 mod writes;
 
 use std::{
@@ -23,6 +24,7 @@ use watertable_core::{
     undo::{self, Ledger, Outcome, Reversal, Rules},
 };
 
+pub use self::listed::{Listed, ListedConflict};
 use self::writes::Writer;
 use super::{
     invalid,
@@ -37,6 +39,8 @@ use crate::{
 
 /// How many items that are put back are shown, besides the first of each effect.
 const EXAMPLES: u64 = 2;
+/// A report is sent once its items have so many bytes. With one more item, it is below gRPC's usual limit.
+const REPORT_BYTES: usize = 1 << 20;
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// A client that reads nothing for so long loses its undo, of which a node has only a few.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,6 +53,7 @@ pub struct Request {
     pub selection: Selection,
     pub allows_partial: bool,
     pub allows_expired: bool,
+    pub by_attribute: bool,
     /// False: only the plan is made.
     pub writes: bool,
 }
@@ -73,8 +78,10 @@ pub struct Report {
     pub changes: u64,
     pub counts: BTreeMap<Outcome, u64>,
     pub effects: Effects,
-    /// Since the last report: the keys of the items that are left alone, and examples of the others.
-    pub items: Vec<Reversal>,
+    /// How many of the conflicts an undo by attribute would resolve.
+    pub resolvable: u64,
+    /// Since the last report: the items that are left alone, all that had a conflict, and examples of the others.
+    pub items: Vec<Listed>,
 }
 
 /// How many of the items that are put back deserve a second look.
@@ -83,6 +90,7 @@ pub struct Effects {
     pub deleted: u64,
     pub recreated: u64,
     pub changed_repeatedly: u64,
+    pub by_attribute: u64,
 }
 
 impl Effects {
@@ -92,6 +100,7 @@ impl Effects {
             (&mut self.deleted, item.before.is_none()),
             (&mut self.recreated, item.after.is_none()),
             (&mut self.changed_repeatedly, item.changes > 1),
+            (&mut self.by_attribute, item.conflict.is_some()),
         ];
         let mut is_first = false;
         for (count, _) in kinds.into_iter().filter(|(_, applies)| *applies) {
@@ -127,7 +136,8 @@ pub async fn begin(
     let expiry = search.table().expiry.clone().filter(|_| !request.allows_expired);
     let expiry = expiry
         .map(|(attribute, generation)| (Expiry { attribute, generation, first_hash: 0 }, asked_ms / 1000));
-    let ledger = Ledger::new(node.scratch(), Rules { allows_partial: request.allows_partial, expiry });
+    let rules = Rules { allows_partial: request.allows_partial, by_attribute: request.by_attribute, expiry };
+    let ledger = Ledger::new(node.scratch(), rules);
     let (reports, receiver) = mpsc::channel(1);
     let writer = Writer {
         caller: caller.clone(),
@@ -168,6 +178,7 @@ async fn locate(search: &StreamSearch, selection: &Selection, hash: Option<u64>)
         return Err(refusal(search, "has no old images"));
     }
     let extent = search.locate(from_ms, None, hash).await?;
+    selection.check_times(&extent.misdated)?;
     if from_ms < extent.complete_from_ms {
         let since = label_of(extent.complete_from_ms);
         return Err(refusal(
@@ -205,7 +216,8 @@ impl Retries {
     async fn on_failure(&self, error: Error) -> Result<(), Error> {
         let passes =
             error.is_unavailable() || matches!(error, Error::Unknown | Error::Conflict | Error::InProgress);
-        if !passes || self.0.elapsed() > RETRY_TIMEOUT {
+        let lasts = matches!(error, Error::MissingRecords(_));
+        if !passes || lasts || self.0.elapsed() > RETRY_TIMEOUT {
             return Err(error);
         }
         sleep(RETRY_DELAY).await;
@@ -324,6 +336,7 @@ impl Undo {
 
     async fn write(&mut self) -> Result<(), Error> {
         let planned = std::mem::take(&mut self.report.counts);
+        self.report.resolvable = 0;
         // The call's own event is logged at its end, which a node that dies never reaches.
         let begun = self.caller.for_operation("BeginUndo")?;
         begun.authorize_stream(&self.arn)?;
@@ -349,16 +362,31 @@ impl Undo {
 
     async fn tally(&mut self, items: Vec<Reversal>, lists: bool) -> Result<(), Error> {
         let shows_new = self.search.stream()?.view_type.shows_new();
+        let mut bytes = 0;
         for item in items {
             let count = self.report.counts.entry(item.outcome).or_default();
             *count += 1;
-            if !lists || item.outcome == Outcome::Unchanged {
-                continue;
+            let is_resolvable = item.conflict.as_ref().is_some_and(|conflict| conflict.is_resolvable);
+            self.report.resolvable += u64::from(item.outcome == Outcome::Conflict && is_resolvable);
+            let is_listed = match item.outcome {
+                _ if !lists => false,
+                Outcome::Restored => {
+                    self.report.effects.count(&item) || *count <= EXAMPLES || item.conflict.is_some()
+                }
+                Outcome::Unchanged => item.conflict.is_some(),
+                Outcome::Conflict
+                | Outcome::Expired
+                | Outcome::PartialTransaction
+                | Outcome::LargeGroup
+                | Outcome::Refused => true,
+            };
+            if is_listed {
+                bytes += item.bytes();
+                self.report.items.push(Listed::new(item, shows_new).map_err(corrupt)?);
             }
-            if item.outcome != Outcome::Restored {
-                self.report.items.push(Reversal { before: None, after: None, ..item });
-            } else if self.report.effects.count(&item) || *count <= EXAMPLES {
-                self.report.items.push(Reversal { after: item.after.filter(|_| shows_new), ..item });
+            if bytes >= REPORT_BYTES {
+                self.send_report().await?;
+                bytes = 0;
             }
         }
         self.report_if_due().await

@@ -8,20 +8,22 @@ import { itemFrom, keyText } from "./value.js";
 
 /**
  * @typedef {{attributes: object}} Message An item of gRPC's messages.
- * @typedef {{key: Message, outcome: string, before?: Message, after?: Message}} UndoItem
+ * @typedef {{attributes: string[], overwrittenAttributes: string[], resolvable: boolean}} Conflict
+ * @typedef {{key: Message, outcome: string, before?: Message, after?: Message, conflict?: Conflict}} UndoItem
  * @typedef {{phase: string, progress: number, toMs: number, changes: number, counts: {outcome: string, items: number}[],
- *     items: UndoItem[], effects: Record<string, number>}} Report
+ *     items: UndoItem[], effects: Record<string, number>, resolvableConflicts: number}} Report
  */
 
 /** How many items of each outcome are listed. */
 const LISTED_MAX = 100;
 const RESTORED = "UNDO_OUTCOME_RESTORED";
 const UNCHANGED = "UNDO_OUTCOME_UNCHANGED";
+const CONFLICT = "UNDO_OUTCOME_CONFLICT";
 /** @type {Record<string, [string, string, string]>} */
 const OUTCOMES = {
     [RESTORED]: ["put back", "ok", ""],
     [UNCHANGED]: ["unchanged", "", "Already as before the selected changes."],
-    UNDO_OUTCOME_CONFLICT: ["conflict", "warn", "Left alone: a later change is not selected."],
+    [CONFLICT]: ["conflict", "warn", "Left alone: a later change is not selected."],
     UNDO_OUTCOME_EXPIRED: ["expired", "warn", "Left alone: the time to live has passed, so it would be deleted again."],
     UNDO_OUTCOME_PARTIAL_TRANSACTION: ["partial", "warn", "Left alone: only part of a transaction would be undone."],
     UNDO_OUTCOME_LARGE_GROUP: [
@@ -34,6 +36,7 @@ const OUTCOMES = {
 const EFFECTS = {
     deleted: "by deleting items that did not exist before the selected changes",
     recreated: "by recreating items that the selected changes deleted",
+    byAttribute: "by attribute: their later changes of other attributes are kept",
     changedRepeatedly: "by undoing several changes of the same item: check that all of those changes were bad",
 };
 /** @type {Record<string, string>} */
@@ -63,12 +66,37 @@ function criteria({ key, filters, text }) {
 }
 
 /** @param {UndoItem} item */
-function example({ key, before, after }) {
+function example({ key, before, after, conflict }) {
     const keys = itemFrom(key);
+    if (conflict) {
+        return el("div.summary", el("strong", keyText(keys)), ` gets back only ${conflict.attributes.join(", ")}`);
+    }
     const change = before
         ? summary({ keys, oldImage: after && itemFrom(after), newImage: itemFrom(before) })
         : "is deleted";
     return el("div.summary", el("strong", keyText(keys)), " ", change);
+}
+
+/** Why an item is left alone as a conflict. @param {Conflict} [conflict] */
+function causeOf(conflict) {
+    if (conflict?.resolvable) {
+        return `can get back only ${conflict.attributes.join(", ")}`;
+    }
+    if (conflict?.overwrittenAttributes.length) {
+        return `another change has also altered ${conflict.overwrittenAttributes.join(", ")}`;
+    }
+    return conflict?.attributes.length
+        ? "cannot be put back by attribute either"
+        : "was created, deleted or changed by another write";
+}
+
+/** @param {Report} report @param {UndoItem[]} listed */
+function conflicts({ resolvableConflicts }, listed) {
+    const advice = `${count(resolvableConflicts)} of these can be resolved by putting back single attributes`;
+    return [
+        resolvableConflicts > 0 && el("p.caution", advice),
+        listed.map((item) => el("div.summary", el("strong", keyText(itemFrom(item.key))), " ", causeOf(item.conflict))),
+    ];
 }
 
 /** @param {Report} report @param {boolean} isPlan */
@@ -85,7 +113,9 @@ function outcomes(report, isPlan) {
         return el(
             "div.outcome",
             el("p", label, " ", el("strong", plural(items, "item")), " ", el("span.muted", meaning)),
-            outcome === RESTORED ? [effects(report), el("p.muted", "For example:"), listed.map(example)] : keys,
+            outcome === RESTORED && [effects(report), el("p.muted", "For example:"), listed.map(example)],
+            outcome === CONFLICT && [conflicts(report, listed), more && el("p.muted", more)],
+            ![RESTORED, CONFLICT, UNCHANGED].includes(outcome) && keys,
         );
     });
 }
@@ -123,6 +153,7 @@ async function follow(reports, area) {
  */
 export function openUndo(streamArn, tableName, selected, onBegin) {
     const [area, selection] = [el("div.undo"), { ...selected }];
+    const byAttribute = checkbox("undo-by-attribute", "Put back single attributes of items that have later changes");
     const partial = checkbox("undo-partial", "Also undo parts of transactions");
     const expired = checkbox("undo-expired", "Also put back items that expire again");
     let running = new AbortController();
@@ -133,6 +164,7 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
         const request = {
             streamArn,
             selection,
+            byAttribute: byAttribute.box.checked,
             partialTransactions: partial.box.checked,
             expired: expired.box.checked,
         };
@@ -184,7 +216,7 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
         "The undo overwrites or deletes the items to put back, and keeps all other items. ",
         "Triggers and consumers get its writes as new changes. A second undo can take those writes back.",
     );
-    const options = el("div", { onchange: plan }, partial.element, expired.element, note);
+    const options = el("div", { onchange: plan }, byAttribute.element, partial.element, expired.element, note);
     const { dialog, action } = openForm(`Undo changes of ${tableName}`, [area, options], {
         submit: "Put back",
         wide: true,

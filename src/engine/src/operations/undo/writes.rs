@@ -1,13 +1,21 @@
-//! The writes of an undo: puts and deletions of its caller, on the condition that the whole item is as it was left.
+//! The writes of an undo: puts and deletions of its caller, on the condition that the whole item is as it was left. An
+//! item that is put back by attribute gets an update, on the condition that those attributes are as they were left.
 
 use std::sync::OnceLock;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use watertable_core::{
-    expression::{Subject, ast::Condition},
-    model::{EncodedItem, codec::decode_item},
+    expression::{
+        Subject,
+        ast::{Comparator, Condition, Operand, Path, SetOperand, SetValue, Update},
+    },
+    model::{
+        Corrupt, EncodedItem, SharedValue,
+        codec::{decode_item, decode_value},
+    },
     partition::{CancelReason, ReturnImage, Write, WriteRejection},
-    undo::{Outcome, Reversal, Unit},
+    undo::{AlteredAttribute, Conflict, Outcome, Reversal, Unit, are_back_in, put_back},
 };
 
 use super::Retries;
@@ -56,6 +64,9 @@ impl Writer {
 
     /// `None`: the table refuses the item.
     fn write_of(&self, item: &Reversal, caller: Option<&Guarded>) -> Result<Option<Write>, Error> {
+        if let Some(conflict) = &item.conflict {
+            return self.update_of(item, conflict, caller);
+        }
         let (verb, written, write) = match &item.before {
             Some(before) => {
                 (Verb::Put, before, self.target.put(&EncodedItem::parse(before.clone()).map_err(corrupt)?))
@@ -68,6 +79,41 @@ impl Writer {
         }
         let condition = Some(Condition::Is(item.after.clone()));
         Ok(write.ok().map(|write| Write { condition, returns_item_on_failure: true, ..write }))
+    }
+
+    /// The write that puts back some attributes. `None`: the table refuses the result.
+    fn update_of(
+        &self,
+        item: &Reversal,
+        conflict: &Conflict,
+        caller: Option<&Guarded>,
+    ) -> Result<Option<Write>, Error> {
+        let key = decode_item(&item.key).map_err(corrupt)?;
+        let partition_key = Path { name: self.target.schema().partition.name.clone(), steps: Vec::new() };
+        let (update, condition) = reversal_of(&conflict.attributes, partition_key).map_err(corrupt)?;
+        if let Some(caller) = caller {
+            let expressions = Expressions {
+                update: Some(update.clone()),
+                condition: Some(condition.clone()),
+                ..Expressions::default()
+            };
+            let key = Subject::Item(&key);
+            self.target.authorize_write(
+                caller,
+                Verb::Update,
+                key,
+                &expressions,
+                ReturnImage::Nothing,
+                false,
+            )?;
+        }
+        let current = conflict.current.as_ref().expect("only an item that exists is put back by attribute");
+        let result = put_back(&conflict.attributes, current).and_then(EncodedItem::parse).map_err(corrupt)?;
+        if self.target.put(&result).is_err() {
+            return Ok(None);
+        }
+        let write = self.target.update(self.target.stored_key(&key)?, &key, update, false)?;
+        Ok(Some(Write { condition: Some(condition), returns_item_on_failure: true, ..write }))
     }
 
     /// If an item of a unit is not written, nor are the others, unless the user allows that.
@@ -102,8 +148,14 @@ impl Writer {
             for ((item, write), rejection) in tried.zip(rejections) {
                 item.outcome = match rejection {
                     None => continue,
-                    Some(WriteRejection::Condition { item: now }) if now == item.before => Outcome::Unchanged,
-                    Some(WriteRejection::Condition { .. }) => Outcome::Conflict,
+                    Some(WriteRejection::Condition { item: now }) if is_back(item, now.as_ref())? => {
+                        Outcome::Unchanged
+                    }
+                    Some(WriteRejection::Condition { item: current }) => {
+                        let attributes = item.conflict.take().unwrap_or_default().attributes;
+                        item.conflict = Some(Conflict { current, attributes, is_resolvable: false });
+                        Outcome::Conflict
+                    }
                     Some(WriteRejection::Invalid(_) | WriteRejection::CollectionFull) => Outcome::Refused,
                 };
                 *write = None;
@@ -116,7 +168,8 @@ impl Writer {
     /// A cancelled transaction need not have evaluated all its conditions.
     async fn skip_if_back(&self, item: &mut Reversal, write: &mut Option<Write>) -> Result<(), Error> {
         let Some(Write { key, .. }) = write else { return Ok(()) };
-        if self.caller.node().get(key.clone(), None, true).await?.map(|found| found.item) == item.before {
+        let current = self.caller.node().get(key.clone(), None, true).await?.map(|found| found.item);
+        if is_back(item, current.as_ref())? {
             (item.outcome, *write) = (Outcome::Unchanged, None);
         }
         Ok(())
@@ -145,4 +198,36 @@ impl Writer {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Whether the present version of an item has all that the undo would put back.
+fn is_back(item: &Reversal, current: Option<&Bytes>) -> Result<bool, Error> {
+    match (&item.conflict, current) {
+        (None, _) => Ok(current == item.before.as_ref()),
+        (Some(conflict), Some(current)) => are_back_in(&conflict.attributes, current).map_err(corrupt),
+        (Some(_), None) => Ok(false),
+    }
+}
+
+/// The update that puts attributes back, and the condition that the item exists and has each as the selected changes left it.
+fn reversal_of(attributes: &[AlteredAttribute], partition_key: Path) -> Result<(Update, Condition), Corrupt> {
+    let value = |encoded: &Bytes| decode_value(encoded).map(SharedValue::from);
+    let mut update = Update::default();
+    let mut conditions = vec![Condition::Exists(partition_key)];
+    for attribute in attributes {
+        let path = Path { name: attribute.attribute_name()?, steps: Vec::new() };
+        conditions.push(match &attribute.after {
+            Some(after) => Condition::Compare(
+                Operand::Path(path.clone()),
+                Comparator::Equal,
+                Operand::Value(value(after)?),
+            ),
+            None => Condition::NotExists(path.clone()),
+        });
+        match &attribute.before {
+            Some(before) => update.set.push((path, SetValue::Operand(SetOperand::Value(value(before)?)))),
+            None => update.remove.push(path),
+        }
+    }
+    Ok((update, Condition::And(conditions)))
 }
