@@ -180,6 +180,22 @@ impl Client {
         self.call(Method::REWIND_CONSUMER, Target::Any, &request).await
     }
 
+    /// Stores what a sink says of itself with its consumer.
+    pub async fn report_sink(
+        &self,
+        table: &TableName,
+        name: &str,
+        report: v1::SinkReport,
+    ) -> Result<(), Error> {
+        let request = v1::ReportSinkRequest {
+            table_name: table.to_string(),
+            name: name.to_owned(),
+            report: Some(report),
+        };
+        let _: v1::ReportSinkResponse = self.call(Method::REPORT_SINK, Target::Any, &request).await?;
+        Ok(())
+    }
+
     /// Deletes a consumer.
     pub async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
         let request = v1::DeleteConsumerRequest { table_name: table.to_string(), name: name.to_owned() };

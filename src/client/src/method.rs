@@ -113,6 +113,8 @@ methods! {
     LIST_CONSUMERS = "Consumers/ListConsumers", Read;
     /// Moves a consumer.
     REWIND_CONSUMER = "Consumers/RewindConsumer", Write;
+    /// Stores what a sink says of itself.
+    REPORT_SINK = "Consumers/ReportSink", Write;
     /// Deletes a consumer.
     DELETE_CONSUMER = "Consumers/DeleteConsumer", Write;
     /// Creates a trigger.
@@ -203,6 +205,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 74, "one for each rpc of proto/watertable/v1 that the client calls");
+        assert_eq!(Method::ALL.len(), 75, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -56,6 +56,7 @@ pub use access::{
 pub use command::{Command, LeaderReport, Lineage, Outcome};
 pub use consumer::{
     Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ConsumerStart, Join, Member,
+    SinkReport,
 };
 pub use index::{GLOBAL_INDEXES_MAX, IndexCapacity, IndexCommand, NewIndex, TableIndex};
 pub use lineage::{ForgottenShard, Gap, Positions, ShardTree};

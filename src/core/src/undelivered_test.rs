@@ -128,6 +128,7 @@ impl Scene {
             transactions: false,
             has_missed_stream: false,
             due: None,
+            sink: None,
         };
         self.readers.consumers.entry(CONSUMER.to_owned()).or_insert(consumer)
     }

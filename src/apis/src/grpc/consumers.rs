@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use watertable_core::{
-    catalog::{ConsumerStart, StartingPosition},
+    catalog::{ConsumerStart, SinkReport, StartingPosition},
     delivery::Filter,
     stream::{ShardId, StreamArn},
 };
@@ -27,7 +27,7 @@ use watertable_wire::rpc::{
 };
 
 use super::{
-    error::status,
+    error::{ending_status, status},
     services::{Reply, Services, caller_of, reply},
     streams::record_out,
 };
@@ -96,6 +96,9 @@ fn request_in(request: v1::ConsumeRequest) -> Result<MemberRequest, Error> {
             Ok(MemberRequest::Retry(shard_in(&shard_id)?, batch))
         }
         Some(consume_request::Request::Advance(token)) => Ok(MemberRequest::Advance(token)),
+        Some(consume_request::Request::ResolvedIntervalMillis(interval_ms)) => {
+            Ok(MemberRequest::ResolvedInterval(interval_ms))
+        }
         Some(consume_request::Request::Open(_)) => {
             Err(Error::Invalid("only the first message may be an open request".to_owned()))
         }
@@ -117,6 +120,7 @@ fn response_out(delivered: MemberEvent) -> v1::ConsumeResponse {
                 position,
                 timeline,
                 delivery: delivery_out(delivery).into(),
+                accepts_intervals: true,
             })
         }
         MemberEvent::Assigned(stream, id) => consume_response::Response::Assigned(shard(&stream, id)),
@@ -202,6 +206,11 @@ fn consumer_out(consumer: ConsumerDescription) -> v1::Consumer {
         at_risk: consumer.at_risk,
         gap: consumer.has_gap,
         position: consumer.position,
+        sink: consumer.sink.map(|report| v1::SinkReport {
+            destination: report.destination,
+            behind_since_millis: report.behind_since_ms,
+            problem: report.problem,
+        }),
     }
 }
 
@@ -245,7 +254,7 @@ async fn join(caller: Guarded, mut requests: Streaming<v1::ConsumeRequest>) -> R
         consumers::authorize_member(&caller, &table, copies)
             .and(delivered)
             .map(response_out)
-            .map_err(|error| status(&error))
+            .map_err(|error| ending_status(&error))
     });
     Ok(Box::pin(futures::stream::select(responses, ReceiverStream::new(error_receiver))))
 }
@@ -319,6 +328,18 @@ impl consumers_server::Consumers for Services {
             }
         };
         reply(consumers::rewind(&caller, &request.table_name, &request.name, start).await.map(consumer_out))
+    }
+
+    async fn report_sink(&self, request: Request<v1::ReportSinkRequest>) -> Reply<v1::ReportSinkResponse> {
+        let caller = caller_of(&request)?;
+        let v1::ReportSinkRequest { table_name, name, report } = request.into_inner();
+        let v1::SinkReport { destination, behind_since_millis, problem } = report.unwrap_or_default();
+        let report = SinkReport { destination, behind_since_ms: behind_since_millis, problem };
+        reply(
+            consumers::report_sink(&caller, &table_name, &name, report)
+                .await
+                .map(|()| v1::ReportSinkResponse {}),
+        )
     }
 
     async fn delete_consumer(

@@ -55,6 +55,7 @@ pub(crate) fn operation(name: &str) -> Option<MethodDescriptor> {
             "CreateInvitation",
             "RotateSecret",
             "StartScrub",
+            "ReportSink",
             "ResetArchive",
         ]
         .contains(&method)

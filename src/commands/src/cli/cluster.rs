@@ -4,6 +4,7 @@ mod deliveries;
 mod endpoints;
 mod plan;
 mod scrub;
+mod sinks;
 mod status;
 
 use std::time::Duration;

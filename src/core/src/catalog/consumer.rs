@@ -53,6 +53,20 @@ pub struct Consumer {
     /// If it was restored: its ticket for the changes that were still due. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<DueTicket>,
+    /// If it is that of a sink: what the sink has last said of itself. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sink: Option<SinkReport>,
+}
+
+/// What a sink says of itself. It acknowledges records before it has written them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SinkReport {
+    /// Where it writes.
+    pub destination: String,
+    /// While it is behind: the destination may lack the changes after this time, ms since 1970.
+    pub behind_since_ms: Option<u64>,
+    /// Why it waits, or has stopped; empty: it works.
+    pub problem: String,
 }
 
 /// The requested start of a consumer. Where it really starts is in [`Join::positions`].
@@ -132,6 +146,13 @@ pub enum ConsumerCommand {
         shard: ShardKey,
         /// Its epoch when that was found.
         epoch: u64,
+    },
+    /// Stores the report of a sink. Since format 17.
+    ReportSink {
+        /// The sink's consumer.
+        key: ConsumerKey,
+        /// The report.
+        report: SinkReport,
     },
     /// Deletes a consumer.
     Delete {
@@ -371,6 +392,11 @@ impl Catalog {
                 }
                 Ok(Outcome::Done)
             }
+            ConsumerCommand::ReportSink { key, report } => {
+                let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+                consumer.sink = Some(report);
+                Ok(Outcome::Done)
+            }
             ConsumerCommand::Delete { key, now_ms } => {
                 let consumer = self.consumers.remove(&key).ok_or_else(|| self.no_consumer(&key))?;
                 let (table, name) = key;
@@ -431,6 +457,7 @@ impl Catalog {
                 transactions,
                 has_missed_stream: false,
                 due: None,
+                sink: None,
             };
             self.consumers.insert(key.clone(), new);
         }

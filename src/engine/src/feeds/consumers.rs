@@ -23,7 +23,7 @@ use tokio::{sync::mpsc, time::Instant};
 use watertable_core::{
     catalog::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerStart, Join, Outcome, ShardKey,
-        ShardPosition, ShardStart, StartingPosition, Streams, Table,
+        ShardPosition, ShardStart, SinkReport, StartingPosition, Streams, Table,
     },
     delivery::Filter,
     expression::ast::Projection,
@@ -45,6 +45,8 @@ use crate::node::{LOOKUPS_MAX, ReadTimeline};
 
 /// Longest name of a consumer, bytes. Our own limit.
 pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 255;
+/// Longest text in a sink's report, bytes. Our own limit.
+const REPORT_TEXT_BYTES_MAX: usize = 1000;
 /// Messages queued in each direction between a program and its member.
 const MESSAGES_MAX: usize = 16;
 /// How often to look for members that are gone.
@@ -152,6 +154,28 @@ impl Feeds {
         let now_ms = (self.node.catalog().format >= format::SERVICE).then(|| self.node.now_ms());
         let delete = ConsumerCommand::Delete { key: (table.id, name.to_owned()), now_ms };
         self.node.command(Command::Consumer(delete)).await.map(drop)
+    }
+
+    /// Stores what a sink says of itself, unless the catalog has that already.
+    pub(crate) async fn report_sink(
+        &self,
+        table: &TableName,
+        name: &str,
+        report: SinkReport,
+    ) -> Result<(), Error> {
+        if report.destination.len().max(report.problem.len()) > REPORT_TEXT_BYTES_MAX {
+            return Err(Error::Invalid(format!(
+                "a text of a sink's report has at most {REPORT_TEXT_BYTES_MAX} bytes"
+            )));
+        }
+        self.node.catch_up().await?;
+        self.node.require_format(format::SINK_REPORTS, "reports of sinks")?;
+        let (consumer, table) = self.consumer(table, name).await?;
+        if consumer.sink.as_ref() == Some(&report) {
+            return Ok(());
+        }
+        let command = ConsumerCommand::ReportSink { key: (table.id, name.to_owned()), report };
+        self.node.command(Command::Consumer(command)).await.map(drop)
     }
 
     /// Moves a consumer within its table's newest stream: a member joins at the new position, and leaves.

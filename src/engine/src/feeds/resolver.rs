@@ -64,6 +64,15 @@ impl Resolver {
         *self = Self::new(self.node.clone(), self.interval);
     }
 
+    /// Changes the interval. If it gets shorter, the next cut is taken at once.
+    pub(crate) fn set_interval(&mut self, interval: Duration) {
+        if interval < self.interval {
+            self.cutting = None;
+            self.due = Instant::now();
+        }
+        self.interval = interval;
+    }
+
     /// See [`Frontier::advance`].
     pub(crate) fn advance(&mut self, time_ms: u64) {
         self.frontier.advance(time_ms);

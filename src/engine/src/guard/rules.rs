@@ -79,7 +79,7 @@ rules! {
     "lambda", Cluster, audited: false => ListTriggers as ListEventSourceMappings;
     "lambda", Cluster, audited: true => CreateTrigger as CreateEventSourceMapping;
 
-    "watertable", Resources, audited: false => Consume, GetConsumer, ListConsumers;
+    "watertable", Resources, audited: false => Consume, ReportSink as Consume, GetConsumer, ListConsumers;
     "watertable", Resources, audited: true => RewindConsumer as Consume, DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
         GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus,

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 use watertable_core::{
     access::ItemAccess,
     catalog::{
-        Catalog, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, StartingPosition, Table,
+        Catalog, ConsumerKey, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, SinkReport,
+        StartingPosition, Table,
     },
     model::{TableName, id::NodeId},
     partition::DueTicket,
@@ -41,6 +42,7 @@ pub struct ConsumerDescription {
     /// Whether records that are not acknowledged are gone.
     pub has_gap: bool,
     pub position: String,
+    pub sink: Option<SinkReport>,
 }
 
 /// A member.
@@ -151,6 +153,13 @@ pub async fn rewind(
     get(caller, table, name).await
 }
 
+/// Stores what a sink says of itself.
+pub async fn report_sink(caller: &Guarded, table: &str, name: &str, report: SinkReport) -> Result<(), Error> {
+    let table_name = tables::parse_name(table)?;
+    authorize_member(caller, &table_name, false)?;
+    caller.feeds().report_sink(&table_name, name, report).await
+}
+
 /// Deletes a consumer.
 pub async fn delete(caller: &Guarded, table: &str, name: &str) -> Result<(), Error> {
     caller.set_audit_resource(format!("consumer/{name}"));
@@ -214,6 +223,13 @@ async fn describe_from_local_catalog(
             .unwrap_or_default(),
         shards,
         later_shards,
+        // A problem may quote an item.
+        sink: consumer.sink.clone().map(|report| match caller.authorize_records(&table.name) {
+            Err(_) if !report.problem.is_empty() => {
+                SinkReport { problem: "see the sink's output".to_owned(), ..report }
+            }
+            _ => report,
+        }),
     })
 }
 

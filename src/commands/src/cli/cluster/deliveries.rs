@@ -1,10 +1,12 @@
-//! What `cluster status` says of triggers and consumers. Their troubles are no fault of the nodes, so they are not part of the
+//! What `cluster status` says of triggers, consumers and sinks. Their troubles are no fault of the nodes, so they are not part of the
 //! cluster's health.
 
 use futures::{StreamExt, stream};
 use watertable_client::{Client, Consumer, Error, Trigger};
 use watertable_core::model::TableName;
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
+
+use super::sinks::{self, Sink};
 
 /// How long a trigger's loss of records is mentioned.
 const LOSS_SHOWN_MS: u64 = 24 * 3600 * 1000;
@@ -14,13 +16,23 @@ const AT_ONCE: usize = 16;
 const UNKNOWN_LAG: (&str, &str) =
     ("may be at risk: its lag is not known at the moment", "Ask again in a moment.");
 
-/// Blocked triggers, dead letters and consumers at risk, and what could not be checked.
-pub(super) async fn findings(client: &Client, now_ms: u64) -> Vec<Finding> {
+/// The state of all that reads the streams.
+#[derive(Default)]
+pub(super) struct Deliveries {
+    /// Blocked triggers and sinks, dead letters and consumers at risk, and what could not be checked.
+    pub findings: Vec<Finding>,
+    pub sinks: Vec<Sink>,
+}
+
+pub(super) async fn check(client: &Client, now_ms: u64) -> Deliveries {
     let (triggers, consumers) = tokio::join!(of_triggers(client, now_ms), client.list_consumers(None));
+    let sinks = sinks::among(consumers.as_deref().unwrap_or_default(), now_ms);
     let consumers = consumers.map(|consumers| consumers.iter().filter_map(of_consumer).collect());
     let or_unchecked =
         |what, found: Result<_, Error>| found.unwrap_or_else(|error| vec![unchecked(what, &error)]);
-    [or_unchecked("Triggers", triggers), or_unchecked("Consumers", consumers)].concat()
+    let findings =
+        [or_unchecked("Triggers", triggers), or_unchecked("Consumers", consumers), sinks::findings(&sinks)];
+    Deliveries { findings: findings.concat(), sinks }
 }
 
 /// A key that may only watch the nodes is no reason for a warning.

@@ -8,8 +8,10 @@ use watertable_client::{Client, ClusterStatus};
 use watertable_wire::rpc::wire::v1::{Finding, Health, Inventory, ReplicaStatus, Severity};
 
 use super::{
-    POLL_INTERVAL, deliveries,
+    POLL_INTERVAL,
+    deliveries::{self, Deliveries},
     endpoints::{Endpoints, wider_view},
+    sinks::{self, Sink},
 };
 use crate::cli::{
     Error,
@@ -66,7 +68,7 @@ pub(super) async fn run(client: &Client, output: Output, arguments: Arguments) -
     }
     // Where readers are is not known while partitions have no majority.
     let deliveries =
-        if is_critical { Vec::new() } else { deliveries::findings(client, cluster.now_ms).await };
+        if is_critical { Deliveries::default() } else { deliveries::check(client, cluster.now_ms).await };
     let said = take_inventories(&mut cluster);
     match output {
         Output::Json => print_json(&to_json(&cluster, &said, &deliveries, &unchecked))?,
@@ -74,6 +76,8 @@ pub(super) async fn run(client: &Client, output: Output, arguments: Arguments) -
             let health = cluster.health.take().unwrap_or_default();
             show_nodes(&cluster, &said)?;
             show_replicas(&said, &health, arguments.replicas)?;
+            sinks::show(&deliveries.sinks)?;
+            let deliveries = deliveries.findings;
             let is_complete =
                 unchecked.is_empty() && deliveries.iter().all(|finding| finding.severity() != Severity::Note);
             show_findings([health.findings, deliveries, unchecked].concat(), is_complete)?;
@@ -233,7 +237,7 @@ fn show_replicas(said: &Inventories, health: &Health, shows_all: bool) -> Result
 fn to_json(
     cluster: &ClusterStatus,
     said: &Inventories,
-    deliveries: &[Finding],
+    deliveries: &Deliveries,
     endpoints: &[Finding],
 ) -> Value {
     let nodes = cluster.nodes.iter().map(|node| {
@@ -253,7 +257,8 @@ fn to_json(
         "cluster": cluster.cluster_id,
         "catalogLeader": cluster.catalog_leader,
         "health": cluster.health.as_ref().map(health_json),
-        "deliveries": deliveries.iter().map(finding_json).collect::<Vec<_>>(),
+        "deliveries": deliveries.findings.iter().map(finding_json).collect::<Vec<_>>(),
+        "sinks": deliveries.sinks.iter().map(Sink::to_json).collect::<Vec<_>>(),
         "endpoints": endpoints.iter().map(finding_json).collect::<Vec<_>>(),
         "nodes": nodes.collect::<Vec<_>>(),
         "answers": answers.collect::<Vec<_>>(),

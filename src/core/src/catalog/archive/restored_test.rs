@@ -73,6 +73,7 @@ fn restore(catalog: &mut Catalog, resumption: Resumption) -> ServiceRestore {
         transactions: false,
         has_missed_stream: false,
         due: None,
+        sink: None,
     };
     let readers = RestoredReaders {
         triggers: vec![(former_trigger(), resumption)],

@@ -198,8 +198,13 @@ impl Catalog {
         }
         readers.triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
         for ((_, name), consumer) in self.consumers.iter().filter(|((of, _), _)| *of == table.id) {
-            let archived =
-                Consumer { shards: consumer.all_shards(table), members: BTreeMap::new(), ..consumer.clone() };
+            // A sink's report says nothing of a restored table, and each new one would change the archive.
+            let archived = Consumer {
+                shards: consumer.all_shards(table),
+                members: BTreeMap::new(),
+                sink: None,
+                ..consumer.clone()
+            };
             readers.consumers.insert(name.clone(), archived);
         }
         for stream in

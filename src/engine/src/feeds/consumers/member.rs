@@ -38,7 +38,7 @@ use super::{
     resolved::{ResolvedTime, ResolvedTimes},
 };
 use crate::feeds::{
-    Error, Feeds, is_at_risk,
+    Error, Feeds, check_interval, is_at_risk,
     progress::{consumer_reader, encode_checkpoint},
 };
 use crate::node::{ReadTimeline, log_reader::RETRY_DELAY};
@@ -63,6 +63,8 @@ pub enum MemberRequest {
     Retry(ShardId, u64),
     /// The resolved times are to reach the one of this [token](ResolvedTime::token).
     Advance(String),
+    /// The program wants a resolved time at this interval from now on, ms.
+    ResolvedInterval(u32),
 }
 
 /// A message to the program.
@@ -621,9 +623,10 @@ impl Member {
                     owned.give_back(number, Instant::now());
                 }
             }
-            MemberRequest::Advance(token) => {
-                let unasked = || Error::Invalid("the member has not asked for resolved times".to_owned());
-                self.resolved.as_mut().ok_or_else(unasked)?.advance(&token)?;
+            MemberRequest::Advance(token) => self.resolved_times()?.advance(&token)?,
+            MemberRequest::ResolvedInterval(interval_ms) => {
+                let interval = check_interval(&self.feeds.node, interval_ms.max(1))?;
+                self.resolved_times()?.set_interval(interval.expect("only 0 stands for no interval"));
             }
             MemberRequest::Acknowledge(_, number) | MemberRequest::Committed(_, number)
                 if number > self.last_batch =>
@@ -635,6 +638,12 @@ impl Member {
             }
         }
         Ok(())
+    }
+
+    fn resolved_times(&mut self) -> Result<&mut ResolvedTimes, Error> {
+        self.resolved
+            .as_mut()
+            .ok_or_else(|| Error::Invalid("the member has not asked for resolved times".to_owned()))
     }
 
     /// `is_committed`: a transaction has stored the acknowledgement already.

@@ -54,6 +54,11 @@ impl ResolvedTimes {
         Ok(())
     }
 
+    /// See [`Resolver::set_interval`].
+    pub(super) fn set_interval(&mut self, interval: Duration) {
+        self.resolver.set_interval(interval);
+    }
+
     /// Returns a new time, if there is one.
     pub(super) fn poll(
         &mut self,

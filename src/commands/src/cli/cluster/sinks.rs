@@ -1,0 +1,122 @@
+//! What `cluster status` says of sinks. A sink has a consumer for each table, and stores a report with each.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use watertable_client::Consumer;
+use watertable_wire::rpc::wire::v1::{Finding, Severity};
+
+use crate::cli::{
+    Error,
+    output::{print_line, print_table},
+    time::short_duration,
+};
+
+/// A sink that lags by more than this is worth a warning, ms.
+const LAG_MS_MAX: u64 = 5 * 60 * 1000;
+
+/// The sink of one table.
+pub(super) struct Sink {
+    table: String,
+    destination: String,
+    consumer: String,
+    is_running: bool,
+    /// The age of the oldest change that the destination may lack, ms. `None`: it is not known at the moment.
+    lag_ms: Option<u64>,
+    problem: String,
+}
+
+/// The sinks among some consumers.
+pub(super) fn among(consumers: &[Consumer], now_ms: u64) -> Vec<Sink> {
+    let sink = |consumer: &Consumer| {
+        let report = consumer.sink.as_ref()?;
+        let mut shards = consumer.shards.iter().chain(&consumer.later_shards);
+        let unread_ms = shards.all(|shard| shard.lag_millis.is_some()).then_some(consumer.lag_millis);
+        // A sink acknowledges records before it has written them, and reports if it falls behind with that.
+        let unwritten_ms = report.behind_since_millis.map(|since_ms| now_ms.saturating_sub(since_ms));
+        Some(Sink {
+            table: consumer.table_name.clone(),
+            destination: report.destination.clone(),
+            consumer: consumer.name.clone(),
+            is_running: !consumer.members.is_empty(),
+            lag_ms: unread_ms.max(unwritten_ms),
+            problem: report.problem.clone(),
+        })
+    };
+    consumers.iter().filter_map(sink).collect()
+}
+
+impl Sink {
+    fn state(&self) -> &'static str {
+        match (self.problem.is_empty(), self.is_running) {
+            (false, _) => "blocked",
+            (true, true) => "running",
+            (true, false) => "not running",
+        }
+    }
+
+    /// What is wrong with it.
+    fn trouble(&self) -> Option<String> {
+        if !self.problem.is_empty() {
+            return Some(format!("is blocked: {}", self.problem));
+        }
+        let is_late = self.lag_ms > Some(LAG_MS_MAX);
+        is_late.then(|| format!("is {}, and more than {} behind.", self.state(), short_duration(LAG_MS_MAX)))
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "table": self.table, "destination": self.destination, "consumer": self.consumer, "state": self.state(),
+            "lagMs": self.lag_ms, "problem": Some(&self.problem).filter(|problem| !problem.is_empty()),
+        })
+    }
+}
+
+/// One warning for the tables that have the same destination and the same trouble.
+pub(super) fn findings(sinks: &[Sink]) -> Vec<Finding> {
+    let mut troubles: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
+    for sink in sinks {
+        if let Some(trouble) = sink.trouble() {
+            troubles.entry((&sink.destination, trouble)).or_default().push(&sink.table);
+        }
+    }
+    let finding = |((destination, trouble), tables): ((&str, String), Vec<&str>)| Finding {
+        severity: Severity::Warning.into(),
+        text: format!("The sink of {} to {destination} {trouble}", tables.join(", ")),
+        advice: "See the sink's output, or start the sink. If it is no longer needed, delete its consumers."
+            .to_owned(),
+        ..Finding::default()
+    };
+    troubles.into_iter().map(finding).collect()
+}
+
+pub(super) fn show(sinks: &[Sink]) -> Result<(), Error> {
+    if sinks.is_empty() {
+        return Ok(());
+    }
+    let rows = sinks.iter().map(|sink| {
+        let lag = sink.lag_ms.map_or("-".to_owned(), short_duration);
+        [sink.table.clone(), sink.destination.clone(), sink.state().to_owned(), lag, sink.consumer.clone()]
+    });
+    print_table(["sink of", "to", "state", "lag", "consumer"], rows)?;
+    Ok(print_line("")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use watertable_wire::rpc::wire::v1::SinkReport;
+
+    use super::*;
+
+    #[test]
+    fn the_lag_is_that_of_the_destination_and_not_only_that_of_the_consumer() {
+        let sink = |lag_millis, behind_since_millis| {
+            let sink = Some(SinkReport { behind_since_millis, ..SinkReport::default() });
+            among(&[Consumer { lag_millis, sink, ..Consumer::default() }, Consumer::default()], 400_000)
+                .remove(0)
+        };
+        assert_eq!([sink(5, None), sink(5, Some(399_000))].map(|sink| sink.lag_ms), [Some(5), Some(1000)]);
+        assert_eq!(findings(&[sink(5, None)]), []);
+        assert_eq!(findings(&[sink(0, Some(1)), sink(0, Some(2))]).len(), 1);
+    }
+}
