@@ -51,11 +51,14 @@ pub struct Address {
     /// Whether the scheme demands TLS.
     pub(crate) is_secure: bool,
     pub(crate) user: Option<String>,
-    /// One or more of `HOST[:PORT]`, separated by commas.
+    /// One or more of `HOST[:PORT]`, separated by commas. Empty if PostgreSQL's parameter `host` names them.
     pub(crate) hosts: String,
     /// Without its slashes.
     pub(crate) path: String,
     pub(crate) parameters: BTreeMap<String, String>,
+    /// The name and the home directory of the user who runs the process. libpq's defaults depend on them.
+    pub(crate) login: Option<String>,
+    pub(crate) home: Option<PathBuf>,
 }
 
 impl Address {
@@ -88,7 +91,8 @@ impl Address {
             !host.ends_with(']')
                 && host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err())
         };
-        if hosts.split(',').any(|host| host.is_empty() || has_bad_port(host)) {
+        let may_lack_hosts = kind == Kind::Postgres && hosts.is_empty();
+        if !may_lack_hosts && hosts.split(',').any(|host| host.is_empty() || has_bad_port(host)) {
             return Err(invalid("must name a host, and a port up to 65535 if it names one"));
         }
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
@@ -106,29 +110,65 @@ impl Address {
             hosts: hosts.to_owned(),
             path: decode(path.trim_end_matches('/')),
             parameters,
+            login: None,
+            home: None,
         })
     }
 
-    /// Takes from the environment what is not given.
-    pub fn complete<'a>(&mut self, variable: impl Fn(&str) -> Option<&'a str>) {
-        let of_libpq = |name| variable(name).filter(|_| self.kind == Kind::Postgres).map(str::to_owned);
-        let password = variable("WATERTABLE_SINK_PASSWORD").map(str::to_owned).or(of_libpq("PGPASSWORD"));
-        self.password = self.password.take().or(password);
-        self.user = self.user.take().or(of_libpq("PGUSER"));
-        for (parameter, name) in [
+    /// Takes from the environment what is not given. Errors: it still has no host.
+    pub fn complete<'a>(&mut self, variable: impl Fn(&str) -> Option<&'a str>) -> Result<(), Error> {
+        let text = |name| variable(name).map(str::to_owned);
+        self.password = self.password.take().or(text("WATERTABLE_SINK_PASSWORD"));
+        if self.kind != Kind::Postgres {
+            return Ok(());
+        }
+        self.password = self.password.take().or(text("PGPASSWORD"));
+        self.user = self.user.take().or(text("PGUSER"));
+        self.login = text("USER").or(text("LOGNAME"));
+        self.home = variable("HOME").map(PathBuf::from);
+        let of_place = [("host", "PGHOST"), ("port", "PGPORT")].into_iter().filter(|_| self.hosts.is_empty());
+        let others = [
             ("sslmode", "PGSSLMODE"),
             ("sslrootcert", "PGSSLROOTCERT"),
+            ("sslcert", "PGSSLCERT"),
+            ("sslkey", "PGSSLKEY"),
             ("channel_binding", "PGCHANNELBINDING"),
-        ] {
-            if let Some(value) = of_libpq(name) {
+            ("passfile", "PGPASSFILE"),
+        ];
+        for (parameter, name) in of_place.chain(others) {
+            if let Some(value) = text(name) {
                 self.parameters.entry(parameter.to_owned()).or_insert(value);
             }
         }
+        if let Some(home) = variable("HOME") {
+            self.parameters.entry("passfile".to_owned()).or_insert(format!("{home}/.pgpass"));
+        }
+        if self.place().is_empty() {
+            let why = "the destination's URL must name a host, or the directory of a socket as ?host=/var/run/postgresql";
+            return Err(Error::Invalid(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The hosts, however the URL names them.
+    fn place(&self) -> String {
+        match (self.parameters.get("host").filter(|_| self.hosts.is_empty()), self.parameters.get("port")) {
+            (Some(host), Some(port)) => format!("{host}:{port}"),
+            (Some(host), None) => host.clone(),
+            (None, _) => self.hosts.clone(),
+        }
+    }
+
+    /// What tells this destination from others. It has neither a user nor a password.
+    pub(crate) fn label(&self) -> String {
+        let schema = self.parameters.get("schema").map(|schema| format!("?schema={schema}"));
+        let path = if self.path.is_empty() { String::new() } else { format!("/{}", self.path) };
+        format!("{self}{path}{}", schema.unwrap_or_default())
     }
 
     /// The consumer for a table's progress. A clone of the destination has the same progress, and needs another.
     pub(crate) fn consumer(&self, progress_id: &str) -> String {
-        let place = xxh3_64(format!("{}/{}/{progress_id}", self.hosts, self.path).as_bytes());
+        let place = xxh3_64(format!("{}/{}/{progress_id}", self.place(), self.path).as_bytes());
         format!("sink-{}-{:012x}", self.kind.name(), place >> 16)
     }
 
@@ -151,7 +191,7 @@ impl Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", self.kind.name(), self.hosts)
+        write!(f, "{}://{}", self.kind.name(), self.place())
     }
 }
 

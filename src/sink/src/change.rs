@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use watertable_core::{
     delivery::{Filter, Identity, RecordFormat, Subject},
     model::{
@@ -18,12 +20,12 @@ use watertable_core::{
 use watertable_wire::rpc::{item::Item as WireItem, wire::v1};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Error, Kind, definition::Table};
+use crate::{Error, Kind, Selection, definition::Table, shape};
 
 const MALFORMED: Corrupt = Corrupt { what: "a record without its key or its numbers", offset: 0 };
 
 /// The values of an item's key as text: numbers in their canonical form, and binary data in base64.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Key(pub Vec<String>);
 
 pub(crate) fn key_attributes(schema: &KeySchema) -> impl Iterator<Item = &KeyAttribute> {
@@ -63,6 +65,17 @@ impl Key {
         let json = self.to_item(schema).and_then(|key| plain(&codec::encoded(&key)).ok());
         json.unwrap_or_else(|| format!("{:?}", self.0))
     }
+
+    /// The key that is [shown](Self::show) so.
+    pub(crate) fn parse(schema: &KeySchema, json: &str) -> Option<Self> {
+        let members: Value = serde_json::from_str(json).ok()?;
+        let texts = schema.names().map(|name| match &members[name.as_str()] {
+            Value::String(text) => Some(text.clone()),
+            Value::Number(number) => Some(Number::parse(&number.to_string()).ok()?.to_string()),
+            _ => None,
+        });
+        texts.collect::<Option<_>>().map(Self)
+    }
 }
 
 /// A write to a destination.
@@ -95,6 +108,7 @@ fn plain(item: &[u8]) -> Result<String, Corrupt> {
 /// Makes the changes of one table.
 pub(crate) struct Converter {
     key: KeySchema,
+    selection: Selection,
     filter: Filter,
     /// The form of messages; absent for a mirror.
     format: Option<RecordFormat>,
@@ -103,6 +117,7 @@ pub(crate) struct Converter {
 
 impl Converter {
     pub(crate) fn new(kind: Kind, table: &Table, view_type: StreamViewType) -> Result<Self, Error> {
+        shape::check(table)?;
         let filter =
             Filter::parse(&table.selection.filters).map_err(|error| Error::Invalid(error.to_string()))?;
         if filter.needs_both_images() && view_type != StreamViewType::NewAndOldImages {
@@ -112,7 +127,7 @@ impl Converter {
             )));
         }
         let format = (!kind.is_mirror()).then_some(table.selection.format);
-        Ok(Self { key: table.key.clone(), filter, format, view_type })
+        Ok(Self { key: table.key.clone(), selection: table.selection.clone(), filter, format, view_type })
     }
 
     /// Whether a batch leaves the destination without changes that it needs.
@@ -147,11 +162,20 @@ impl Converter {
         let matches =
             self.filter.matches(&Subject { record, view_type: self.view_type, stream_arn, identity })?;
         let body = match self.format {
-            None => record.new_image.as_deref().filter(|_| matches).map(plain).transpose()?,
+            None => {
+                let item = record.new_image.as_ref().filter(|_| matches);
+                item.map(|item| plain(&shape::item(&self.selection, item)?)).transpose()?
+            }
             Some(_) if !matches => return Ok(None),
             Some(format) => {
-                Some(String::from_utf8_lossy(&format.event(record, self.view_type, stream_arn)?).into_owned())
+                let event =
+                    format.event(&shape::record(&self.selection, record)?, self.view_type, stream_arn)?;
+                Some(String::from_utf8_lossy(&event).into_owned())
             }
+        };
+        let body = match &self.selection.nul_replacement {
+            Some(replacement) => body.map(|json| shape::replace_nuls(json, replacement)),
+            None => body,
         };
         Ok(Some(Change {
             key: Key::of(&self.key, &record.keys)?,

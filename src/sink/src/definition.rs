@@ -1,20 +1,26 @@
-//! What a sink is asked to do, and what it saves in the destination.
+//! What a sink is asked to do.
 
-use std::str::FromStr;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use watertable_core::{
     delivery::RecordFormat,
-    model::{KeySchema, TableName},
+    model::{AttributeName, KeySchema, TableName},
 };
 
 use crate::{Address, Error, Kind};
 
-/// The newest form of [`Progress`].
-const VERSION: u32 = 1;
+/// The bounds of [`Options::idle_interval`].
+const IDLE_INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(60);
+/// The end of a type's name that says that numbers are milliseconds.
+const MILLISECONDS: &str = "_ms";
 /// None of these rounds or cuts a value silently, but for the obvious: `double precision`, and `date`.
-const COLUMN_TYPES: [&str; 11] = [
+const COLUMN_TYPES: [&str; 13] = [
     "text",
     "numeric",
     "bigint",
@@ -22,7 +28,9 @@ const COLUMN_TYPES: [&str; 11] = [
     "double precision",
     "boolean",
     "timestamptz",
+    "timestamptz_ms",
     "date",
+    "date_ms",
     "uuid",
     "bytea",
     "jsonb",
@@ -39,13 +47,30 @@ pub struct Options {
     pub failure_table: Option<TableName>,
     /// Whether to begin anew, whatever progress is saved.
     pub copies_again: bool,
-    /// Whether a beginning leaves out the items that exist.
-    pub skips_copy: bool,
+    /// Where a table begins that has no saved progress.
+    pub start: Start,
+    /// With a failure table: the sink waits once the destination has refused so many items in a row. 0: it never waits.
+    pub refused_max: usize,
+    /// How often the progress is saved while no table changes.
+    pub idle_interval: Duration,
     /// Whether to end once the destination has all writes from before the start.
     pub until_idle: bool,
 }
 
-/// What the destination gets of a table.
+/// Where a sink begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// With a copy of the items.
+    Snapshot,
+    /// With the next change.
+    Latest,
+    /// With the oldest change that the stream has.
+    TrimHorizon,
+    /// With the changes from a time on, ms since 1970.
+    Time(u64),
+}
+
+/// What the destination gets of a table. It is saved there as JSON, so its names stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
     /// Patterns, of which one must match; none: all does.
@@ -54,6 +79,21 @@ pub struct Selection {
     pub columns: Vec<Column>,
     /// The form of messages.
     pub format: RecordFormat,
+    /// The table's name in the destination; absent: its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target_name: Option<TableName>,
+    /// The top-level attributes that are left out.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub omitted: BTreeSet<AttributeName>,
+    /// The new names of top-level attributes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub renamed: BTreeMap<AttributeName, AttributeName>,
+    /// The text that replaces each NUL in an item.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nul_replacement: Option<String>,
+    /// Whether a column is NULL where the attribute's value does not fit its type.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub nulls_mismatches: bool,
 }
 
 /// An attribute with a column of its own.
@@ -66,7 +106,13 @@ pub struct Column {
 impl Column {
     /// Its type in SQL. What was read from a destination is not trusted to be one.
     pub(crate) fn kind(&self) -> &'static str {
-        COLUMN_TYPES.into_iter().find(|kind| *kind == self.kind).unwrap_or("text")
+        let kind = COLUMN_TYPES.into_iter().find(|kind| *kind == self.kind).unwrap_or("text");
+        kind.trim_end_matches(MILLISECONDS)
+    }
+
+    /// Whether all numbers are milliseconds since 1970.
+    pub(crate) fn is_in_milliseconds(&self) -> bool {
+        self.kind.ends_with(MILLISECONDS)
     }
 }
 
@@ -87,26 +133,50 @@ impl FromStr for Column {
 }
 
 impl Selection {
-    /// Whether they differ at most in their order.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    /// Whether a sink that was begun with `earlier` options can go on with these. The order of options does not matter. An option
+    /// that only admits items which were refused before may be added.
+    pub(crate) fn continues(&self, earlier: &Self) -> bool {
         let includes = |one: &Self, other: &Self| {
-            other.filters.iter().all(|it| one.filters.contains(it))
-                && other.columns.iter().all(|it| one.columns.contains(it))
+            other.filters.iter().all(|filter| one.filters.contains(filter))
+                && other.columns.iter().all(|column| one.columns.contains(column))
         };
-        self.format == other.format && includes(self, other) && includes(other, self)
+        let is_as_lenient = (self.nulls_mismatches || !earlier.nulls_mismatches)
+            && (earlier.nul_replacement.is_none() || self.nul_replacement == earlier.nul_replacement);
+        is_as_lenient
+            && self.format == earlier.format
+            && self.target_name == earlier.target_name
+            && self.omitted == earlier.omitted
+            && self.renamed == earlier.renamed
+            && includes(self, earlier)
+            && includes(earlier, self)
     }
 
-    /// As the options of the command.
-    pub(crate) fn flags(&self) -> String {
+    /// Whether it has only options that version 0.4 knows.
+    pub(crate) fn is_of_version_0_4(&self) -> bool {
+        let Self { filters, columns, format, .. } = self.clone();
+        let has_known_types = columns.iter().all(|column| !column.is_in_milliseconds());
+        has_known_types && *self == Self { filters, columns, format, ..Self::default() }
+    }
+
+    /// The name that the destination has for an attribute.
+    pub(crate) fn name_of<'a>(&'a self, attribute: &'a AttributeName) -> &'a AttributeName {
+        self.renamed.get(attribute).unwrap_or(attribute)
+    }
+
+    /// As the words of the command, for a table of this name.
+    pub(crate) fn flags(&self, table: &TableName) -> String {
         let quoted = |flag: &str, value: &str| format!("--{flag} '{}'", value.replace('\'', r"'\''"));
-        let filters = self.filters.iter().map(|pattern| quoted("filter", pattern));
-        let columns = self.columns.iter().map(|it| quoted("column", &format!("{}:{}", it.name, it.kind)));
-        let format = (self.format == RecordFormat::Plain).then(|| "--format plain".to_owned());
-        filters
-            .chain(columns)
-            .chain(format)
-            .reduce(|all, flag| all + " " + &flag)
-            .unwrap_or("none".to_owned())
+        let mut flags = Vec::from_iter(self.target_name.iter().map(|name| format!("{table}={name}")));
+        flags.extend(self.filters.iter().map(|pattern| quoted("filter", pattern)));
+        flags.extend(
+            self.columns.iter().map(|column| quoted("column", &format!("{}:{}", column.name, column.kind))),
+        );
+        flags.extend(self.omitted.iter().map(|name| quoted("omit", name.as_str())));
+        flags.extend(self.renamed.iter().map(|(from, to)| quoted("rename", &format!("{from}={to}"))));
+        flags.extend(self.nul_replacement.iter().map(|text| quoted("replace-nul", text)));
+        flags.extend(self.nulls_mismatches.then(|| "--null-on-mismatch".to_owned()));
+        flags.extend((self.format == RecordFormat::Plain).then(|| "--format plain".to_owned()));
+        if flags.is_empty() { "none".to_owned() } else { flags.join(" ") }
     }
 }
 
@@ -114,19 +184,35 @@ impl Options {
     /// Checks what needs no connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let kind = self.address.kind;
+        if !IDLE_INTERVALS.contains(&self.idle_interval) {
+            return Err(Error::Invalid("--idle-interval is from 1s to 1m".to_owned()));
+        }
+        let mut target_names = BTreeSet::new();
         for (at, (name, selection)) in self.tables.iter().enumerate() {
             let is_of_items =
                 |pattern: &String| serde_json::from_str(pattern).is_ok_and(|it| is_of_items("", &it));
+            let target_name = selection.target_name.as_ref().unwrap_or(name);
+            let new_names: BTreeSet<_> = selection.renamed.values().collect();
             let why = if self.tables[..at].iter().any(|(earlier, _)| earlier == name) {
                 &format!("table {name} is named twice")
+            } else if !target_names.insert(target_name) {
+                &format!("two tables would have the name {target_name} in the destination")
+            } else if new_names.len() < selection.renamed.len() {
+                "--rename gives two attributes the same name"
+            } else if selection.renamed.keys().any(|attribute| selection.omitted.contains(attribute)) {
+                "an attribute cannot be both renamed and left out"
+            } else if selection.nul_replacement.as_ref().is_some_and(|text| text.contains('\0')) {
+                "the replacement of a NUL must not be a NUL"
+            } else if kind != Kind::Postgres && selection.nulls_mismatches {
+                "--null-on-mismatch is only for PostgreSQL"
             } else if self.failure_table.as_ref() == Some(name) {
                 "the failure table must not be one of the sink's tables"
             } else if kind != Kind::Postgres && !selection.columns.is_empty() {
                 "--column is only for PostgreSQL"
             } else if !kind.is_mirror() && self.copies_again && at > 0 {
                 "with NATS, --copy-again skips the changes that are not sent yet: run it for one table, with --until-idle"
-            } else if kind.is_mirror() && self.skips_copy {
-                "--no-copy is only for NATS: a mirror has all items"
+            } else if kind.is_mirror() && self.start != Start::Snapshot {
+                "--no-copy is only for NATS, and so is a --from other than snapshot: a mirror has all items"
             } else if kind.is_mirror() && !selection.filters.iter().all(is_of_items) {
                 "the filter of a mirror selects items, so it can only test dynamodb.NewImage and dynamodb.Keys"
             } else {
@@ -157,61 +243,11 @@ pub(crate) struct Table {
     pub selection: Selection,
 }
 
-/// How far a destination has a table. It is saved there as JSON, so its names stay.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
-    version: u32,
-    /// Random. It names the consumer.
-    pub id: String,
-    pub table: Table,
-    /// How many copies were begun.
-    pub copy: u32,
-    /// See `ConsumerOpened.timeline`.
-    pub timeline: String,
-    /// The destination has all changes before it, and perhaps later ones. Absent: a copy is due.
-    pub position: Option<String>,
-    /// It has all changes up to this time, ms since 1970. Absent: the copy is not complete.
-    pub resolved_ms: Option<u64>,
-    /// What shows that a destination without transactions still has all this: see its file.
-    pub witness: u64,
-}
-
-impl Progress {
-    pub(crate) fn new(table: &Table) -> Self {
-        Self {
-            version: VERSION,
-            id: random_id(),
-            table: table.clone(),
-            copy: 0,
-            timeline: String::new(),
-            position: None,
-            resolved_ms: None,
-            witness: 0,
-        }
+impl Table {
+    /// The name that the destination has for it.
+    pub(crate) fn target_name(&self) -> &str {
+        self.selection.target_name.as_ref().unwrap_or(&self.name).as_str()
     }
-
-    /// The progress in a mirror that is made anew, and is empty.
-    pub(crate) fn reset(&self, table: &Table) -> Self {
-        Self { id: self.id.clone(), ..Self::new(table) }
-    }
-
-    pub(crate) fn encode(&self) -> String {
-        serde_json::to_string(self).expect("plain values serialize")
-    }
-
-    pub(crate) fn decode(text: &str) -> Result<Self, Error> {
-        let why = match serde_json::from_str::<Self>(text) {
-            Ok(progress) if progress.version <= VERSION => return Ok(progress),
-            Ok(_) => "a newer version of Watertable wrote it".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        Err(Error::Stopped(format!("the progress in the destination cannot be read: {why}")))
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "sinks run outside the simulator")]
-pub(crate) fn random_id() -> String {
-    format!("{:012x}", rand::random::<u64>() >> 16)
 }
 
 #[cfg(test)]
@@ -219,17 +255,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn saved_progress_stays_readable() {
-        let saved = r#"{"version":1,"id":"a","table":{"name":"orders","key":{"partition":{"name":"id","kind":"S"},"sort":null},"selection":{"filters":["{}"],"columns":[{"name":"n","kind":"bigint"}],"format":"Plain"}},"copy":2,"timeline":"t","position":"p","resolved_ms":5,"witness":7}"#;
-        assert_eq!(Progress::decode(saved).unwrap().encode(), saved);
-        assert!(Progress::decode(&saved.replacen('1', "2", 1)).is_err());
+    fn flags_are_quoted_for_a_shell() {
+        let filters = vec![r#"{"a":["O'Hare"]}"#.to_owned()];
+        let selection = Selection { filters, format: RecordFormat::Plain, ..Selection::default() };
+        assert_eq!(
+            selection.flags(&TableName::parse("orders").unwrap()),
+            r#"--filter '{"a":["O'\''Hare"]}' --format plain"#
+        );
     }
 
     #[test]
-    fn flags_are_quoted_for_a_shell() {
-        let filters = vec![r#"{"a":["O'Hare"]}"#.to_owned()];
-        let selection = Selection { filters, columns: Vec::new(), format: RecordFormat::Plain };
-        assert_eq!(selection.flags(), r#"--filter '{"a":["O'\''Hare"]}' --format plain"#);
+    fn a_sink_may_become_more_lenient_but_not_stricter() {
+        let strict = Selection::default();
+        let replacing =
+            |text: &str| Selection { nul_replacement: Some(text.to_owned()), ..Selection::default() };
+        for lenient in [replacing("?"), Selection { nulls_mismatches: true, ..Selection::default() }] {
+            assert!(lenient.continues(&strict) && !strict.continues(&lenient));
+        }
+        assert!(!replacing("!").continues(&replacing("?")));
     }
 
     #[test]

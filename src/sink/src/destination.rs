@@ -12,7 +12,8 @@ use futures::stream::LocalBoxStream;
 use crate::{
     Address, Error, Kind, Options,
     change::{Change, Key},
-    definition::{Progress, Table},
+    definition::Table,
+    progress::Progress,
 };
 
 /// What a session connects for.
@@ -22,6 +23,8 @@ pub(crate) struct Context<'a> {
     pub tables: &'a [Table],
     /// The same in all sessions of this process.
     pub process: &'a str,
+    /// Whether the saved progress is to be discarded.
+    pub copies_again: bool,
 }
 
 /// A change that the destination will never take as it is.
@@ -30,21 +33,44 @@ pub(crate) struct Refusal<'a> {
     pub cause: String,
 }
 
+/// What has become of some changes.
+#[derive(Default)]
+pub(crate) struct Written<'a> {
+    pub refusals: Vec<Refusal<'a>>,
+    /// How many values have become NULL, because they do not fit their columns.
+    pub nulled: u64,
+}
+
+impl<'a> From<Vec<Refusal<'a>>> for Written<'a> {
+    fn from(refusals: Vec<Refusal<'a>>) -> Self {
+        Self { refusals, nulled: 0 }
+    }
+}
+
 /// A connection to a destination. After an error, it is only closed.
 #[async_trait(?Send)]
 pub(crate) trait Destination {
+    /// Reads a table's progress, and changes nothing. That of a mirror which was dropped is [reset](Progress::reset).
+    async fn load(&self, table: usize) -> Result<Option<Progress>, Error>;
+
     /// Becomes the one writer of the tables, and makes what they need. `None`: another process is active; try again.
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error>;
 
     /// Shows other processes that this one is active. It is called every second, also during other calls.
     async fn keep_alive(&self) -> Result<(), Error>;
 
-    /// A copy begins, after this progress. A mirror removes what earlier copies have left, now or at its end.
-    async fn begin_copy(&self, _table: usize, _before: &Progress) -> Result<(), Error> {
+    /// Errors: no new copy can follow this progress.
+    fn check_copy(&self, _table: usize, _before: &Progress) -> Result<(), Error> {
         Ok(())
     }
 
-    /// All items are written.
+    /// A copy begins, after this progress. It overwrites the rows of earlier copies. Returns whether all of the copy must be in one
+    /// transaction.
+    async fn begin_copy(&self, _table: usize, _before: &Progress) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    /// All items are written. A mirror deletes the rows that the copy has not brought.
     async fn end_copy(&self, _table: usize, _progress: &Progress) -> Result<(), Error> {
         Ok(())
     }
@@ -55,7 +81,32 @@ pub(crate) trait Destination {
         table: usize,
         progress: &Progress,
         changes: &'a [Change],
-    ) -> Result<Vec<Refusal<'a>>, Error>;
+    ) -> Result<Written<'a>, Error>;
+
+    /// The same for items of the failure table. These have no version, and are no older than any change that was written.
+    async fn rewrite<'a>(
+        &self,
+        table: usize,
+        progress: &Progress,
+        changes: &'a [Change],
+    ) -> Result<Written<'a>, Error> {
+        self.write(table, progress, changes).await
+    }
+
+    /// Those of these keys that a mirror has.
+    async fn existing(&self, _table: usize, _keys: &[Key]) -> Result<Vec<Key>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Up to [`SENTINELS_MAX`](crate::sentinels::SENTINELS_MAX) keys that a mirror has.
+    async fn some_keys(&self, _table: usize) -> Result<Vec<Key>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Takes back what was written since the last commit, if the destination has transactions.
+    async fn roll_back(&self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Saves the progress, unless another process has taken over.
     async fn commit(&self, progress: &[Progress]) -> Result<(), Error>;

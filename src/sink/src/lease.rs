@@ -8,11 +8,7 @@ use std::{cell::Cell, time::Duration};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, time::Instant};
 
-use crate::{
-    Error,
-    definition::{Progress, Table},
-    destination::Context,
-};
+use crate::{Error, definition::Table, destination::Context, progress::Progress};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// A process writes nothing without having renewed its leases within this time.
@@ -60,6 +56,12 @@ impl<'a, S: Store> Leases<'a, S> {
             watched: Cell::default(),
             renewed: Cell::new(Instant::now()),
         }
+    }
+
+    /// A table's progress, also while another process holds it.
+    pub(crate) async fn load(&self, table: usize) -> Result<Option<Progress>, Error> {
+        let stored = self.store.load(&self.context.tables[table]).await?;
+        stored.map(|(_, lease)| Progress::decode(&lease.progress)).transpose()
     }
 
     /// See `Destination::acquire`.

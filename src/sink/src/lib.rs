@@ -9,7 +9,8 @@
 //!   each session joins them exclusively, at the saved positions.
 //! - **Any failure ends the session**, and the next begins from what is saved, exactly as after a kill.
 //! - **Progress is saved only over the revision that was read.** So a process that was replaced commits nothing.
-//! - `buffer` decides what is written and committed when. It does no IO.
+//! - **Every decision is saved with the progress**, such as that a new copy is due, because another process may take over.
+//! - `buffer` decides what is written and committed when, and `refusals` whether the destination is broken. They do no IO.
 //!
 //! A further destination is a file in `destination`, and a [`Kind`].
 
@@ -22,7 +23,14 @@ mod definition;
 mod destination;
 mod failures;
 mod lease;
+mod process;
+mod progress;
+mod refusals;
+mod report;
+mod retry;
+mod sentinels;
 mod session;
+mod shape;
 mod source;
 mod status;
 mod verify;
@@ -31,8 +39,8 @@ mod writer;
 use watertable_client as client;
 
 pub use address::{Address, Kind};
-pub use definition::{Column, Options, Selection};
-pub use session::{End, run};
+pub use definition::{Column, Options, Selection, Start};
+pub use process::{End, retry_failures, run};
 pub use status::{Phase, Status, TableStatus};
 pub use verify::{Comparison, Difference, verify};
 

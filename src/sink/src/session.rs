@@ -1,276 +1,342 @@
-//! Runs a sink: one session after another, each from the progress in the destination until something fails.
+//! One session of a sink: it becomes the destination's writer, joins the consumers at the saved progress, and writes what they send.
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
-    pin::{Pin, pin},
-    time::Duration,
-};
+use std::{pin::pin, time::Duration};
 
-use futures::future::LocalBoxFuture;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
-use watertable_client::{Client, ConsumerStart};
-use watertable_wire::rpc::wire::v1::ConsumedBatch;
+use tokio::time::{Instant, sleep};
+use watertable_client::Code;
+use watertable_wire::rpc::wire::v1::{ConsumedBatch, Consumer};
 
 use crate::{
-    Error, Options, Phase, Status, TableStatus,
+    End, Error, Phase, Start,
     buffer::{Batch, Buffer, Checkpoint, Commits},
     change::Converter,
-    definition::{Progress, Table, random_id},
-    destination::{self, Context, Destination},
-    failures,
+    definition::Table,
+    destination::Destination,
+    failures::{self, Failures},
+    process::{Process, RETRY_DELAY},
+    progress::{DueCopy, Progress},
+    retry::Page,
     source::{self, Consumers},
-    writer::Writer,
+    writer::{Executed, Writer},
 };
 
 /// Bytes of changes that wait, beside as many that are being written.
 const BUFFER_BYTES: usize = 16 << 20;
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// By then, a process that is dead has been replaced.
 const TAKEOVER_MAX: Duration = Duration::from_secs(15);
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the failure table is asked whether a retry is requested, and how long the requester waits for the active process.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// Why a sink has ended without an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// See [`Options::until_idle`].
-    CaughtUp,
-    /// It was asked to.
-    Interrupted,
+/// Why a session has ended without an error.
+pub(crate) enum SessionEnd {
+    Done(End),
+    /// The next session has work that only a beginning can do.
+    Again,
+    /// The destination refuses all items of a table, for this reason.
+    Refusing(String),
 }
 
-/// What outlasts the sessions.
-struct Sink<'a> {
-    client: &'a Client,
-    options: Options,
-    status: &'a watch::Sender<Status>,
-    now_ms: fn() -> u64,
-    process: String,
-    /// The tables that have missed changes, until a new copy is committed.
-    gaps: RefCell<BTreeSet<usize>>,
-    has_committed: Cell<bool>,
+/// Why a session reads no more.
+enum Break {
+    End(SessionEnd),
+    Gap(usize),
+    Emptied(usize),
+    Failed(Error),
 }
 
-/// Runs a sink until `stop` is ready. Once it has found its tables, it waits out whatever is unavailable.
-///
-/// The futures are boxed, so that the sink is compiled in this package, and not in the caller's.
-pub fn run<'a>(
-    client: &'a Client,
-    options: Options,
-    status: &'a watch::Sender<Status>,
-    now_ms: fn() -> u64,
-    stop: LocalBoxFuture<'a, ()>,
-) -> LocalBoxFuture<'a, Result<End, Error>> {
-    Box::pin(run_sessions(client, options, status, now_ms, stop))
+pub(crate) struct Session<'a> {
+    pub process: &'a Process<'a>,
+    pub destination: &'a dyn Destination,
+    pub tables: &'a [Table],
+    pub converters: &'a [Converter],
 }
 
-async fn run_sessions(
-    client: &Client,
-    mut options: Options,
-    status: &watch::Sender<Status>,
-    now_ms: fn() -> u64,
-    stop: impl Future<Output = ()>,
-) -> Result<End, Error> {
-    options.check()?;
-    // All processes acquire their tables in the same order.
-    options.tables.sort_by(|(one, _), (other, _)| one.cmp(other));
-    let tables = options
-        .tables
-        .iter()
-        .map(|(name, _)| TableStatus { table: name.to_string(), ..TableStatus::default() });
-    status.send_modify(|status| status.tables = tables.collect());
-    let (gaps, has_committed) = Default::default();
-    let mut sink = Sink { client, options, status, now_ms, process: random_id(), gaps, has_committed };
-    sink.describe(Error::Invalid).await?;
-    let mut stop = pin!(stop);
-    loop {
-        match sink.session(stop.as_mut()).await {
-            Err(Error::Unavailable(why)) => sink.show(Phase::Waiting, Some(why)),
-            end => return end,
+impl Session<'_> {
+    pub(crate) async fn run(self) -> Result<SessionEnd, Error> {
+        if let Some(table) = &self.process.options.failure_table {
+            failures::prepare(self.process.client, table).await?;
         }
-        sink.options.copies_again &= !sink.has_committed.get();
-        if timeout(RETRY_DELAY, stop.as_mut()).await.is_ok() {
-            return Ok(End::Interrupted);
+        let Some(saved) = self.acquire().await? else { return Ok(SessionEnd::Done(End::CaughtUp)) };
+        tokio::select! {
+            end = self.follow(&saved) => end,
+            error = keep_alive(self.destination) => Err(error),
+            () = self.until_retry_is_requested(&saved) => Ok(SessionEnd::Again),
         }
     }
-}
 
-impl Sink<'_> {
-    fn show(&self, phase: Phase, problem: Option<String>) {
-        self.status.send_modify(|status| {
-            *status = Status { phase, problem, writing_since: None, ..status.clone() };
-            status.tables.iter_mut().for_each(|table| table.heard = Some(Instant::now()));
-        });
+    fn failures<'b>(&'b self, progress: &'b Progress) -> Option<Failures<'b>> {
+        let failure_table = self.process.options.failure_table.as_ref()?;
+        Some(Failures { client: self.process.client, failure_table, progress })
     }
 
-    /// `without_stream` makes the error for a table whose stream is off.
-    async fn describe(
-        &self,
-        without_stream: fn(String) -> Error,
-    ) -> Result<(Vec<Table>, Vec<Converter>), Error> {
-        let mut described = Vec::new();
-        for (name, selection) in &self.options.tables {
-            let (table, converter) =
-                source::describe(self.client, self.options.address.kind, name, selection).await?;
-            let why = format!(
-                "table {name} needs a stream with new images: `watertable stream enable {name}`, after `disable` if it has another"
-            );
-            described.push((table, converter.ok_or(without_stream(why))?));
-        }
-        Ok(described.into_iter().unzip())
-    }
-
-    async fn session(&self, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<End, Error> {
-        let (tables, converters) = self.describe(Error::Unavailable).await?;
-        let context = Context { options: &self.options, tables: &tables, process: &self.process };
-        let destination = tokio::select! {
-            connected = destination::connect(context) => connected?,
-            () = &mut stop => return Ok(End::Interrupted),
-        };
-        let work = async {
-            if let Some(table) = &self.options.failure_table {
-                failures::prepare(self.client, table).await?;
-            }
-            let progress = self.acquire(&*destination).await?;
-            tokio::select! {
-                end = self.follow(&*destination, progress, &tables, &converters) => end,
-                error = keep_alive(&*destination) => Err(error),
-            }
-        };
-        let end = tokio::select! {
-            end = work => end,
-            () = stop => Ok(End::Interrupted),
-        };
-        let _ = timeout(CLOSE_TIMEOUT, destination.close()).await; // or a standby takes over some seconds later
-        end
-    }
-
-    async fn acquire(&self, destination: &dyn Destination) -> Result<Vec<Progress>, Error> {
+    /// Stands by until this process is the active one. `None`: the active process has carried out the retry that this one asked for.
+    async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
+        let process = self.process;
         let began = Instant::now();
         loop {
-            let progress = destination.acquire().await?;
-            self.status.send_modify(|status| {
+            // A standby must not learn only at the takeover that it cannot go on.
+            let mut seen = Vec::new();
+            for at in 0..self.tables.len() {
+                let progress = self.destination.load(at).await?;
+                self.check_progress(at, progress.as_ref())?;
+                seen.extend(progress);
+            }
+            let acquired = self.destination.acquire().await?;
+            process.status.send_modify(|status| {
                 for (at, table) in status.tables.iter_mut().enumerate() {
-                    table.resolved_millis = progress.as_ref().and_then(|progress| progress[at].resolved_ms);
+                    table.resolved_millis = acquired.as_ref().and_then(|progress| progress[at].resolved_ms);
                 }
             });
-            if let Some(progress) = progress {
-                return Ok(progress);
+            if let Some(all) = acquired {
+                all.iter()
+                    .enumerate()
+                    .try_for_each(|(at, progress)| self.check_progress(at, Some(progress)))?;
+                return Ok(Some(all));
             }
-            if (self.options.until_idle || self.options.copies_again) && began.elapsed() > TAKEOVER_MAX {
-                let why = "another process has one of these tables: stop it for --until-idle or --copy-again";
-                return Err(Error::Stopped(why.to_owned()));
+            if process.is_retry && !self.is_retry_requested(&seen, true).await? {
+                return Ok(None);
             }
-            self.gaps.borrow_mut().clear(); // the active process finds them, too
-            self.show(Phase::StandingBy, None);
+            self.check_patience(began.elapsed())?;
+            process.reporter.on_standing_by();
+            process.retry_failures_of_mirrors().await;
+            process.show(Phase::StandingBy, None);
             sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Joins a table's consumer where the progress is, or for a new copy. Returns the progress there.
-    async fn join(
-        &self,
-        consumers: &mut Consumers,
-        table: &Table,
-        saved: &Progress,
-        has_gap: bool,
-    ) -> Result<Progress, Error> {
-        let is_begun = saved.copy > 0 && !self.options.copies_again;
-        if is_begun && !saved.table.selection.is_like(&table.selection) {
-            return Err(Error::Invalid(format!(
-                "the sink of table {} was begun with other options ({}): give the same options, or give --copy-again to \
-                 discard the saved progress and copy the table again",
-                table.name,
-                saved.table.selection.flags()
-            )));
-        }
-        let start = match is_begun && !has_gap && saved.position.is_some() {
-            true => ConsumerStart::Position,
-            false if self.options.skips_copy => ConsumerStart::Latest,
-            false => ConsumerStart::Snapshot,
+    /// Errors: this process has stood by for longer than it should.
+    fn check_patience(&self, waited: Duration) -> Result<(), Error> {
+        let process = self.process;
+        let why = if process.is_retry {
+            (waited > REQUEST_WAIT_MAX).then_some(
+                "the running sink has not finished the retry yet. It goes on with that, if it has the same --on-failure, the \
+                 rights for a retry, and version 0.5 or later",
+            )
+        } else {
+            let may_stand_by = !process.options.until_idle && !process.copies_again.get();
+            (!may_stand_by && waited > TAKEOVER_MAX).then_some(
+                "another process has one of these tables: stop it for --until-idle or --copy-again",
+            )
         };
-        let (position, timeline) = consumers.join(self.client, &self.options.address, saved, start).await?;
-        if is_begun && timeline != saved.timeline {
+        why.map_or(Ok(()), |why| Err(Error::Stopped(why.to_owned())))
+    }
+
+    /// Errors: the sink cannot go on from a table's progress, or the progress that this process has seen is gone.
+    fn check_progress(&self, at: usize, progress: Option<&Progress>) -> Result<(), Error> {
+        if self.process.copies_again.get() {
+            return Ok(());
+        }
+        let mut ids = self.process.progress_ids.borrow_mut();
+        if ids.get(&at).is_some_and(|id| Some(id) != progress.map(|progress| &progress.id)) {
+            return Err(self.lost_progress(&self.tables[at]));
+        }
+        let Some(progress) = progress.filter(|progress| progress.is_begun()) else { return Ok(()) };
+        ids.insert(at, progress.id.clone());
+        progress.check_options(&self.tables[at])
+    }
+
+    fn lost_progress(&self, table: &Table) -> Error {
+        let address = &self.process.options.address;
+        let cure = match address.kind.is_mirror() {
+            true => {
+                "If a restore is under way, let it finish. Otherwise delete the mirror. Then start the sink again"
+            }
+            false => {
+                "To go on, start the sink with --copy-again, and with --from a time before its last message, or without --from \
+                 for the table's current items"
+            }
+        };
+        Error::Stopped(format!(
+            "{address} has lost the progress of table {}, although this sink has run before. {cure}",
+            table.name
+        ))
+    }
+
+    /// The consumers that earlier sinks of a table have had for this destination. None if the access key may not list them.
+    async fn predecessors(&self, progress: &Progress) -> Result<Vec<Consumer>, Error> {
+        let Process { client, options, reporter, .. } = self.process;
+        let mut consumers = match client.list_consumers(Some(&progress.table.name)).await {
+            Err(error) if error.code() == Code::PermissionDenied => Vec::new(),
+            listed => listed?,
+        };
+        consumers.retain(|consumer| {
+            let is_of_destination =
+                consumer.sink.as_ref().is_some_and(|sink| sink.destination == reporter.destination());
+            is_of_destination && consumer.name != options.address.consumer(&progress.id)
+        });
+        Ok(consumers)
+    }
+
+    /// For a table that begins without progress. Errors: an earlier sink's messages would be skipped or repeated.
+    async fn replace_predecessors(&self, progress: &Progress) -> Result<(), Error> {
+        let predecessors = self.predecessors(progress).await?;
+        // A new mirror gets all items, so nothing can be missed there.
+        let may_skip_changes =
+            !self.process.options.address.kind.is_mirror() && !self.process.copies_again.get();
+        if may_skip_changes && !predecessors.is_empty() {
+            return Err(self.lost_progress(&progress.table));
+        }
+        for consumer in predecessors.iter().filter(|consumer| consumer.members.is_empty()) {
+            // If this fails, `cluster status` goes on listing the earlier sink.
+            let _ = self.process.client.delete_consumer(&progress.table.name, &consumer.name).await;
+        }
+        Ok(())
+    }
+
+    /// Joins a table's consumer where the progress is, or for a new copy. Returns the progress there.
+    async fn join(&self, consumers: &mut Consumers, at: usize, saved: &Progress) -> Result<Progress, Error> {
+        let Process { client, options, reporter, .. } = self.process;
+        let table = &self.tables[at];
+        if !saved.is_begun() {
+            self.replace_predecessors(saved).await?;
+        }
+        let goes_on = saved.is_begun() && !self.process.copies_again.get();
+        let start: Option<Start> = (!goes_on || saved.position.is_none()).then_some(options.start);
+        let (position, timeline) = consumers.join(client, &options.address, saved, start).await?;
+        reporter.on_joined(at, &table.name, options.address.consumer(&saved.id));
+        if goes_on && timeline != saved.expected_timeline() {
             return Err(source::diverged(&table.name));
         }
-        let mut progress = saved.clone();
-        if start != ConsumerStart::Position {
-            progress.table = table.clone();
-            progress.copy += 1;
-            progress.timeline = timeline;
-            progress.position = Some(position);
-            progress.resolved_ms = None;
+        if start.is_some() {
+            return Ok(saved.next_copy(table, position, timeline));
         }
+        // The options may have become more lenient.
+        let mut progress = saved.clone();
+        progress.table.selection = table.selection.clone();
         Ok(progress)
     }
 
-    async fn follow(
+    /// Begins the copies that are due. Returns when commits are possible, and the progress that is saved by then.
+    async fn begin_copies(
         &self,
-        destination: &dyn Destination,
-        saved: Vec<Progress>,
-        tables: &[Table],
-        converters: &[Converter],
-    ) -> Result<End, Error> {
-        let mut consumers = Consumers::default();
-        let mut progress = Vec::new();
-        for (at, table) in tables.iter().enumerate() {
-            let has_gap = self.gaps.borrow().contains(&at);
-            progress.push(self.join(&mut consumers, table, &saved[at], has_gap).await?);
-        }
-        let is_copying = progress.iter().any(|it| it.resolved_ms.is_none());
-        let cause = self.gaps.borrow().first().map(|at| missed(&tables[*at]));
-        self.show(if is_copying { Phase::Copying } else { Phase::CatchingUp }, cause);
-        for at in (0..tables.len()).filter(|at| progress[*at].copy > saved[*at].copy) {
-            destination.begin_copy(at, &saved[at]).await?;
-        }
-        let commits = match saved.iter().any(|it| it.resolved_ms.is_some()) {
-            _ if !self.options.address.kind.is_transactional() => Commits::Anywhere,
-            false => Commits::AnywhereWhileCopying,
-            true => Commits::AtResolvedTimes,
-        };
-        // A later session must know of a copy of which anything is visible.
-        if commits != Commits::AtResolvedTimes {
-            destination.commit(&progress).await?;
-            self.on_committed();
-        }
-        let start = |it: &Progress| Checkpoint {
-            position: it.position.clone().unwrap_or_default(),
-            resolved_ms: it.resolved_ms,
-        };
-        let buffer = Buffer::new(commits, progress.iter().map(start).collect(), BUFFER_BYTES);
-        let Self { client, options, status, .. } = self;
-        let writer = Writer { client, options, status, destination, progress, refused: BTreeMap::new() };
-        match self.pump(consumers, converters, buffer, writer).await? {
-            Break::CaughtUp => Ok(End::CaughtUp),
-            Break::Failed(error) => Err(error),
-            Break::Gap(at) if options.address.kind.is_mirror() => {
-                self.gaps.borrow_mut().insert(at);
-                Err(Error::Unavailable(missed(&tables[at])))
+        saved: &[Progress],
+        progress: &[Progress],
+    ) -> Result<(Commits, Vec<Progress>), Error> {
+        let is_transactional = self.process.options.address.kind.is_transactional();
+        let new_copies = || (0..saved.len()).filter(|at| progress[*at].copy > saved[*at].copy);
+        let mut committed = saved.to_vec();
+        if is_transactional && self.process.copies_again.get() {
+            // The copy commits only at its end, and a later session must know that it is due.
+            for at in new_copies().filter(|at| saved[*at].is_begun()) {
+                let Progress { table, timeline, .. } = progress[at].clone();
+                self.destination.check_copy(at, &saved[at])?;
+                committed[at].demand_copy(DueCopy {
+                    table,
+                    timeline,
+                    cause: "--copy-again was given".to_owned(),
+                });
             }
-            Break::Gap(at) => Err(Error::Stopped(format!(
-                "{}. To go on without those changes, start the sink with --copy-again, which sends the table's \
-                 current items",
-                missed(&tables[at])
-            ))),
+            self.destination.commit(&committed).await?;
+            self.process.copies_again.set(false);
         }
+        let mut is_one_transaction = saved.iter().any(|progress| progress.resolved_ms.is_some());
+        for at in new_copies() {
+            self.destination.check_copy(at, &saved[at])?;
+            is_one_transaction |= self.destination.begin_copy(at, &saved[at]).await?;
+        }
+        if is_transactional && is_one_transaction {
+            return Ok((Commits::AtResolvedTimes, committed));
+        }
+        // A later session must know of a copy of which anything is visible.
+        self.destination.commit(progress).await?;
+        self.process.copies_again.set(false);
+        Ok((
+            if is_transactional { Commits::AnywhereWhileCopying } else { Commits::Anywhere },
+            progress.to_vec(),
+        ))
     }
 
-    fn on_committed(&self) {
-        self.has_committed.set(true);
-        self.gaps.borrow_mut().clear();
+    async fn follow(&self, saved: &[Progress]) -> Result<SessionEnd, Error> {
+        let Process { client, options, status, reporter, .. } = self.process;
+        let retries = self.read_failures(saved).await?;
+        let mut consumers = Consumers::new(options.idle_interval / 2);
+        let mut progress = Vec::new();
+        for (at, saved) in saved.iter().enumerate() {
+            progress.push(self.join(&mut consumers, at, saved).await?);
+        }
+        let is_copying = progress.iter().any(|progress| progress.resolved_ms.is_none());
+        let cause = saved.iter().find_map(|progress| Some(progress.due.as_ref()?.cause.clone()));
+        self.process.show(if is_copying { Phase::Copying } else { Phase::CatchingUp }, cause);
+        if saved.iter().any(|progress| !progress.is_begun()) {
+            reporter.report(None).await;
+        }
+        let (commits, committed) = self.begin_copies(saved, &progress).await?;
+        let ids = progress.iter().map(|progress| progress.id.clone());
+        self.process.progress_ids.replace(ids.enumerate().collect());
+
+        let start = |progress: &Progress| Checkpoint {
+            position: progress.position.clone().unwrap_or_default(),
+            resolved_ms: progress.resolved_ms,
+        };
+        let buffer = Buffer::new(commits, progress.iter().map(start).collect(), BUFFER_BYTES);
+        let mut writer = Writer::new(client, options, status, self.destination, progress, committed, retries);
+        let (at, cause) = match self.pump(saved, consumers, buffer, &mut writer).await? {
+            Break::End(end) => return Ok(end),
+            Break::Failed(error) => return Err(error),
+            Break::Gap(at) if !options.address.kind.is_mirror() => {
+                return Err(gap_in_messages(&self.tables[at]));
+            }
+            Break::Gap(at) => (at, missed(&self.tables[at])),
+            Break::Emptied(at) => {
+                (at, format!("somebody has emptied the mirror of table {}", self.tables[at].name))
+            }
+        };
+        writer.demand_copy(at, cause.clone()).await?;
+        Err(Error::Unavailable(cause))
+    }
+
+    /// For each table, the failures that this session tries again.
+    async fn read_failures(&self, saved: &[Progress]) -> Result<Vec<Option<Page>>, Error> {
+        let mut passes = self.process.passes.lock().await;
+        let mut pages = Vec::new();
+        for (at, progress) in saved.iter().enumerate() {
+            let mirror = self.process.options.address.kind.is_mirror().then(|| &self.converters[at]);
+            // The keys of the failures mean nothing in a table that has another key now.
+            pages.push(match self.failures(progress) {
+                Some(failures) if progress.table.key == self.tables[at].key => {
+                    passes.next_page(at, failures, mirror).await?
+                }
+                Some(_) => passes.skip(at),
+                None => None,
+            });
+        }
+        Ok(pages)
+    }
+
+    async fn is_retry_requested(&self, saved: &[Progress], consistent: bool) -> Result<bool, Error> {
+        for failures in saved.iter().filter_map(|progress| self.failures(progress)) {
+            if failures.is_retry_requested(consistent).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// A retry needs a new session. It waits until this one has caught up, so that no copy is thrown away.
+    async fn until_retry_is_requested(&self, saved: &[Progress]) {
+        loop {
+            sleep(REQUEST_INTERVAL).await;
+            let is_following = self.process.status.borrow().phase == Phase::Following;
+            let may_begin = self
+                .process
+                .passes
+                .try_lock()
+                .is_ok_and(|passes| !passes.is_pending() && !passes.is_denied());
+            if is_following && may_begin && self.is_retry_requested(saved, false).await.unwrap_or(false) {
+                return;
+            }
+        }
     }
 
     /// Reads and writes at the same time. What was read before a break is still written, as far as it can be committed.
     async fn pump(
         &self,
+        saved: &[Progress],
         mut consumers: Consumers,
-        converters: &[Converter],
         mut buffer: Buffer,
-        mut writer: Writer<'_>,
+        writer: &mut Writer<'_>,
     ) -> Result<Break, Error> {
         let mut broken = None;
         loop {
@@ -279,64 +345,94 @@ impl Sink<'_> {
                     return Ok(broken);
                 }
                 let read = consumers.next().await;
-                broken = self.on_read(read, &mut consumers, converters, &mut buffer).await.err();
+                broken = self.on_read(read, &mut consumers, &mut buffer).await.err();
                 continue;
             };
             let is_caught_up = step.is_caught_up;
-            let mut executing = pin!(writer.execute(step));
-            let has_committed = loop {
-                tokio::select! {
-                    biased;
-                    executed = &mut executing => break executed?,
-                    read = consumers.next(), if broken.is_none() && !buffer.is_full() => {
-                        broken = self.on_read(read, &mut consumers, converters, &mut buffer).await.err();
+            let executed = {
+                let mut executing = pin!(writer.execute(step));
+                loop {
+                    tokio::select! {
+                        biased;
+                        executed = &mut executing => break executed?,
+                        read = consumers.next(), if broken.is_none() && !buffer.is_full() => {
+                            broken = self.on_read(read, &mut consumers, &mut buffer).await.err();
+                        }
                     }
                 }
             };
-            if has_committed {
-                self.on_committed();
-            }
-            if has_committed && is_caught_up && self.options.until_idle {
-                return Ok(Break::CaughtUp);
+            match executed {
+                Executed::Emptied(table) => return Ok(Break::Emptied(table)),
+                Executed::Refusing(why) => return Ok(Break::End(SessionEnd::Refusing(why))),
+                Executed::Committed if is_caught_up => {
+                    if let Some(end) = self.on_caught_up(saved, writer).await? {
+                        return Ok(Break::End(end));
+                    }
+                }
+                Executed::Committed | Executed::Deferred => {}
             }
         }
+    }
+
+    /// After a commit that has all writes from before the session. Returns why the session ends, if it does.
+    async fn on_caught_up(
+        &self,
+        saved: &[Progress],
+        writer: &mut Writer<'_>,
+    ) -> Result<Option<SessionEnd>, Error> {
+        let mut passes = self.process.passes.lock().await;
+        for (at, page) in writer.take_retries() {
+            let failures = self.failures(&saved[at]).expect("failures come from a failure table");
+            passes.end_page(at, failures, page).await?;
+        }
+        if passes.is_pending() {
+            return Ok(Some(SessionEnd::Again));
+        }
+        Ok(self.process.options.until_idle.then_some(SessionEnd::Done(End::CaughtUp)))
     }
 
     async fn on_read(
         &self,
         read: Result<(usize, ConsumedBatch), Error>,
         consumers: &mut Consumers,
-        converters: &[Converter],
         buffer: &mut Buffer,
     ) -> Result<(), Break> {
         let (table, batch) = read.map_err(Break::Failed)?;
-        if converters[table].has_gap(&batch) {
+        if self.converters[table].has_gap(&batch) {
             return Err(Break::Gap(table));
         }
         consumers.acknowledge(table, &batch).await;
-        self.status.send_modify(|status| {
-            if batch.resolved.is_some() || status.phase != Phase::Following {
+        consumers.adapt_interval(&batch).await;
+        self.process.status.send_modify(|status| {
+            let is_new_interval = std::mem::replace(&mut status.resolved_interval, consumers.interval())
+                != consumers.interval();
+            if is_new_interval {
+                status.tables.iter_mut().for_each(|table| table.heard = Some(Instant::now()));
+            } else if batch.resolved.is_some() || status.phase != Phase::Following {
                 status.tables[table].heard = Some(Instant::now());
             }
         });
-        let changes = converters[table]
-            .changes(&batch, (self.now_ms)())
-            .map_err(|error| Break::Failed(error.into()))?;
+        let changes = self.converters[table].changes(&batch, (self.process.now_ms)());
+        let changes = changes.map_err(|error| Break::Failed(error.into()))?;
         let position = batch.position.expect("the member has asked for positions");
-        buffer.push(table, Batch { changes, position, resolved_ms: batch.resolved.map(|it| it.time_millis) });
+        buffer.push(
+            table,
+            Batch { changes, position, resolved_ms: batch.resolved.map(|time| time.time_millis) },
+        );
         Ok(())
     }
 }
 
-/// Why a session reads no more.
-enum Break {
-    CaughtUp,
-    Gap(usize),
-    Failed(Error),
-}
-
 fn missed(table: &Table) -> String {
     format!("changes of table {} are missing from its stream: they are trimmed, or it was off", table.name)
+}
+
+fn gap_in_messages(table: &Table) -> Error {
+    Error::Stopped(format!(
+        "{}. To go on without those changes, start the sink with --copy-again. It then sends the table's current items, or with \
+         --from trim-horizon the changes that the stream still has",
+        missed(table)
+    ))
 }
 
 async fn keep_alive(destination: &dyn Destination) -> Error {

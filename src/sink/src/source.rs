@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use futures::{FutureExt, future::select_all};
+use tokio::time::Instant;
 use watertable_client::{Client, Code, ConsumerStart, Consumption, OpenConsumer};
 use watertable_core::model::{StreamViewType, TableName};
 use watertable_wire::rpc::wire::v1::{self, consume_request::Request, consume_response::Response};
 
 use crate::{
-    Address, Error, Kind, Selection,
-    change::Converter,
-    definition::{Progress, Table},
+    Address, Error, Kind, Selection, Start, change::Converter, definition::Table, progress::Progress,
 };
 
-/// How often each table resolves a time.
+/// How often each table resolves a time while changes come.
 pub(crate) const RESOLVED_INTERVAL: Duration = Duration::from_millis(200);
+/// The tables count as idle once none has had a change for this long.
+pub(crate) const QUIET: Duration = Duration::from_secs(3);
 /// Records on their way. Their bytes are limited by the connection's window.
 const CREDIT: u32 = 4000;
 
@@ -48,28 +49,68 @@ pub(crate) fn diverged(table: &TableName) -> Error {
 }
 
 /// The consumers of all tables.
-#[derive(Default)]
 pub(crate) struct Consumers {
     /// With their tables. They take turns to be first.
     members: Vec<(usize, Consumption)>,
     /// The latest time that any table has resolved.
     latest: v1::ResolvedTime,
+    /// How often the tables resolve a time now.
+    interval: Duration,
+    /// How often they do while they are idle. Each resolved time costs an idle partition an entry in its log.
+    idle_interval: Duration,
+    last_change: Instant,
 }
 
 impl Consumers {
-    /// Joins the consumer of the next table. Returns its position and its timeline.
+    pub(crate) fn new(idle_interval: Duration) -> Self {
+        Self {
+            members: Vec::new(),
+            latest: v1::ResolvedTime::default(),
+            interval: RESOLVED_INTERVAL,
+            idle_interval,
+            last_change: Instant::now(),
+        }
+    }
+
+    pub(crate) fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    /// Has all tables resolve their times often while any of them changes, and seldom otherwise.
+    pub(crate) async fn adapt_interval(&mut self, batch: &v1::ConsumedBatch) {
+        if !batch.records.is_empty() || !batch.copied.is_empty() {
+            self.last_change = Instant::now();
+        }
+        let interval =
+            if self.last_change.elapsed() < QUIET { RESOLVED_INTERVAL } else { self.idle_interval };
+        if std::mem::replace(&mut self.interval, interval) != interval {
+            for (_, member) in &mut self.members {
+                member.send(Request::ResolvedIntervalMillis(interval.as_millis() as u32)).await;
+            }
+        }
+    }
+
+    /// Joins the consumer of the next table, at the saved position if there is no `start`. Returns its position and its timeline.
     pub(crate) async fn join(
         &mut self,
         client: &Client,
         address: &Address,
         progress: &Progress,
-        start: ConsumerStart,
+        start: Option<Start>,
     ) -> Result<(String, String), Error> {
-        let resumes = start == ConsumerStart::Position;
+        let resumes = start.is_none();
+        let (start, timestamp_millis) = match start {
+            None => (ConsumerStart::Position, None),
+            Some(Start::Snapshot) => (ConsumerStart::Snapshot, None),
+            Some(Start::Latest) => (ConsumerStart::Latest, None),
+            Some(Start::TrimHorizon) => (ConsumerStart::TrimHorizon, None),
+            Some(Start::Time(time_ms)) => (ConsumerStart::AtTimestamp, Some(time_ms)),
+        };
         let open = OpenConsumer {
             table_name: progress.table.name.to_string(),
             name: address.consumer(&progress.id),
             start: start.into(),
+            timestamp_millis,
             position: progress.position.clone().filter(|_| resumes),
             credit: CREDIT,
             positions: true,
@@ -88,7 +129,12 @@ impl Consumers {
             member => member?,
         };
         let opened = match member.next_undecoded().await? {
-            Some(Response::Opened(opened)) => opened.position.zip(opened.timeline),
+            Some(Response::Opened(opened)) => {
+                if !opened.accepts_intervals {
+                    self.idle_interval = RESOLVED_INTERVAL;
+                }
+                opened.position.zip(opened.timeline)
+            }
             _ => None,
         };
         self.members.push((self.members.len(), member));

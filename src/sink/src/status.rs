@@ -5,7 +5,7 @@ use std::{fmt::Write, time::Duration};
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// A sink says what it waits for after this long. Even an idle table resolves several times a second.
+/// A sink says what it waits for once that is overdue by this long.
 const STALL: Duration = Duration::from_secs(5);
 
 /// What a sink does.
@@ -42,6 +42,9 @@ pub struct Status {
     /// Since when the destination works on a write or a commit.
     #[serde(skip)]
     pub(crate) writing_since: Option<Instant>,
+    /// How often the tables resolve a time.
+    #[serde(skip)]
+    pub(crate) resolved_interval: Duration,
 }
 
 /// The state of one table. The counts are of this process, and include what it has repeated.
@@ -56,6 +59,8 @@ pub struct TableStatus {
     pub changes: u64,
     /// Those of both that have gone to the failure table.
     pub refused: u64,
+    /// Values that have become NULL, because they do not fit their columns.
+    pub nulled: u64,
     /// The destination has all changes up to this time, ms since 1970.
     pub resolved_millis: Option<u64>,
     /// When the session last got nearer to a resolved time.
@@ -68,10 +73,13 @@ impl Status {
     pub fn at(&self, now_ms: u64) -> Self {
         let oldest_ms = self.tables.iter().map(|table| table.resolved_millis).min().flatten();
         let status = Self { lag_millis: oldest_ms.map(|ms| now_ms.saturating_sub(ms)), ..self.clone() };
-        let is_old = |since: Option<Instant>| since.is_some_and(|since| since.elapsed() >= STALL);
-        let problem = match self.tables.iter().find(|table| is_old(table.heard)) {
+        let is_overdue =
+            |since: Option<Instant>, usual| since.is_some_and(|since| since.elapsed() >= usual + STALL);
+        let problem = match self.tables.iter().find(|table| is_overdue(table.heard, self.resolved_interval)) {
             _ if matches!(self.phase, Phase::StandingBy | Phase::Waiting) => return status,
-            _ if is_old(self.writing_since) => "the destination is slow to answer".to_owned(),
+            _ if is_overdue(self.writing_since, Duration::ZERO) => {
+                "the destination is slow to answer".to_owned()
+            }
             Some(TableStatus { table, .. }) => format!(
                 "table {table} has no new resolved time: its stream is off, a partition is unavailable, or the sink is behind"
             ),
@@ -104,6 +112,11 @@ impl Status {
             "refused_total",
             "Items and changes that went to the failure table.",
             each(|table| table.refused),
+        );
+        write(
+            "nulled_total",
+            "Values that became NULL, because they do not fit their columns.",
+            each(|table| table.nulled),
         );
         out
     }

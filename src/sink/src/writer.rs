@@ -1,141 +1,354 @@
 //! Executes the buffer's steps, and decides what becomes of changes that the destination refuses.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
 
 use tokio::{sync::watch, time::Instant};
 use watertable_client::Client;
+use watertable_core::model::TableName;
 
 use crate::{
     Error, Options, Phase, Status,
     buffer::{Checkpoint, Step},
     change::{Change, Key},
-    definition::Progress,
-    destination::{Destination, Refusal},
-    failures,
+    destination::{Destination, Written},
+    failures::Failures,
+    progress::{DueCopy, Progress},
+    refusals::{Held, Refusals},
+    retry::Page,
+    sentinels::Sentinels,
+    source::QUIET,
 };
 
 /// Bytes of changes in one write.
 const WRITE_BYTES: usize = 2 << 20;
-/// The most refused items that may wait for a later change.
-const REFUSED_MAX: usize = 5000;
-/// A destination's error may quote a whole item.
-const CAUSE_BYTES_MAX: usize = 500;
+/// The most refused changes that may wait for a later change, and their bytes.
+const HELD_MAX: usize = 5000;
+const HELD_BYTES_MAX: usize = 16 << 20;
+/// How often a step without changes is committed, until the tables have been [quiet](QUIET).
+const BUSY_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) struct Writer<'a> {
-    pub client: &'a Client,
-    pub options: &'a Options,
-    pub status: &'a watch::Sender<Status>,
-    pub destination: &'a dyn Destination,
-    pub progress: Vec<Progress>,
-    /// Items that a mirror has refused, by table and key. They stop the sink only if they are still so when it has caught up:
-    /// otherwise correcting an item would not help. Nothing is committed meanwhile.
-    pub refused: BTreeMap<(usize, Key), Error>,
+/// What has become of a step.
+pub(crate) enum Executed {
+    Committed,
+    /// It is left to a later commit.
+    Deferred,
+    /// Somebody has emptied the mirror of this table.
+    Emptied(usize),
+    /// The destination refuses all items of a table, for this reason.
+    Refusing(String),
 }
 
-impl Writer<'_> {
-    /// Returns whether it has committed.
-    pub(crate) async fn execute(&mut self, step: Step) -> Result<bool, Error> {
-        for (table, mut changes) in step.changes.into_iter().enumerate() {
-            let count = changes.len() as u64;
-            let copied = changes.iter().filter(|change| change.time_ms.is_none()).count() as u64;
-            if self.options.address.kind.is_mirror() {
-                keep_last_of_each_key(&mut changes);
-            }
-            let mut rest = &changes[..];
-            while !rest.is_empty() {
-                let before =
-                    rest.iter().scan(0, |sum, change| Some(std::mem::replace(sum, *sum + change.bytes())));
-                let (first, later) = rest.split_at(before.take_while(|bytes| *bytes < WRITE_BYTES).count());
-                self.write(table, first).await?;
-                rest = later;
-            }
-            self.status.send_modify(|status| {
-                status.tables[table].copied += copied;
-                status.tables[table].changes += count - copied;
-            });
+pub(crate) struct Writer<'a> {
+    client: &'a Client,
+    options: &'a Options,
+    status: &'a watch::Sender<Status>,
+    destination: &'a dyn Destination,
+    /// As the next commit will save it, but for the positions.
+    progress: Vec<Progress>,
+    /// As it is saved.
+    committed: Vec<Progress>,
+    refusals: Vec<Refusals>,
+    /// The failures that are tried again once the sink has caught up.
+    retries: Vec<Option<Page>>,
+    sentinels: Sentinels,
+    has_uncommitted: bool,
+    /// When the last commit was that had caught up.
+    caught_up: Option<Instant>,
+    last_change: Instant,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(
+        client: &'a Client,
+        options: &'a Options,
+        status: &'a watch::Sender<Status>,
+        destination: &'a dyn Destination,
+        progress: Vec<Progress>,
+        committed: Vec<Progress>,
+        retries: Vec<Option<Page>>,
+    ) -> Self {
+        let is_mirror = options.address.kind.is_mirror();
+        Self {
+            client,
+            options,
+            status,
+            destination,
+            refusals: progress.iter().map(|progress| Refusals::new(is_mirror, &progress.refused)).collect(),
+            progress,
+            committed,
+            retries,
+            sentinels: Sentinels::new(),
+            has_uncommitted: false,
+            caught_up: None,
+            last_change: Instant::now(),
         }
-        if let Some(error) = self.refused.values().next().filter(|_| step.is_caught_up) {
-            return Err(error.clone());
-        }
-        let commit = step.commit.filter(|_| self.refused.is_empty());
-        if let Some(checkpoints) = &commit {
-            self.commit(checkpoints, step.is_caught_up).await?;
-        }
+    }
+
+    fn is_mirror(&self) -> bool {
+        self.options.address.kind.is_mirror()
+    }
+
+    pub(crate) async fn execute(&mut self, step: Step) -> Result<Executed, Error> {
+        let executed = self.try_step(step).await;
         self.note_activity(false);
-        Ok(commit.is_some())
+        executed
+    }
+
+    async fn try_step(&mut self, Step { changes, commit, is_caught_up }: Step) -> Result<Executed, Error> {
+        self.note_activity(true);
+        if self.is_mirror()
+            && let Some(table) =
+                self.sentinels.find_emptied(self.destination, &self.progress, &changes).await?
+        {
+            return Ok(Executed::Emptied(table));
+        }
+        for (table, changes) in changes.into_iter().enumerate() {
+            self.write_all(table, changes).await?;
+        }
+        let must_decide = is_caught_up || self.holds_too_much();
+        let options = self.options;
+        match (&options.failure_table, self.refusing_table()) {
+            (None, _) => self.stop_at_refusal(must_decide)?,
+            (Some(_), Some(table)) if must_decide => {
+                return Ok(Executed::Refusing(self.explain_streak(table)));
+            }
+            (Some(_), Some(_)) => {}
+            (Some(failure_table), None) => self.set_aside(failure_table).await?,
+        }
+        let Some(checkpoints) = commit.filter(|_| self.held().next().is_none()) else {
+            return Ok(Executed::Deferred);
+        };
+        if is_caught_up {
+            self.retry_failures().await?;
+        }
+        let is_commit_due = self.is_commit_due(&checkpoints, is_caught_up);
+        if is_commit_due {
+            self.commit(&checkpoints, is_caught_up).await?;
+        }
+        self.show_progress(&checkpoints, is_caught_up);
+        Ok(if is_commit_due { Executed::Committed } else { Executed::Deferred })
     }
 
     fn note_activity(&self, is_writing: bool) {
         self.status.send_modify(|status| status.writing_since = is_writing.then(Instant::now));
     }
 
-    async fn write(&mut self, table: usize, changes: &[Change]) -> Result<(), Error> {
-        self.note_activity(true);
-        let progress = &self.progress[table];
-        let is_mirror = self.options.address.kind.is_mirror();
-        if !self.refused.is_empty() {
-            changes.iter().for_each(|change| _ = self.refused.remove(&(table, change.key.clone())));
+    async fn write_all(&mut self, table: usize, mut changes: Vec<Change>) -> Result<(), Error> {
+        let count = changes.len() as u64;
+        let copied = changes.iter().filter(|change| change.time_ms.is_none()).count() as u64;
+        if self.is_mirror() {
+            keep_last_of_each_key(&mut changes);
         }
-        let mut outdated = Vec::new();
-        for mut refusal in self.destination.write(table, progress, changes).await? {
-            refusal.cause.truncate(refusal.cause.floor_char_boundary(CAUSE_BYTES_MAX));
-            let change = refusal.change;
-            if let Some(failure_table) = &self.options.failure_table {
-                failures::store(self.client, failure_table, progress, &refusal).await?;
-                self.status.send_modify(|status| status.tables[table].refused += 1);
-                outdated.extend(
-                    (is_mirror && change.body.is_some()).then(|| Change { body: None, ..change.clone() }),
-                );
-            } else if is_mirror && change.time_ms.is_some() && self.refused.len() < REFUSED_MAX {
-                self.refused.insert((table, change.key.clone()), self.stop_for(table, &refusal));
-            } else {
-                return Err(self.stop_for(table, &refusal));
-            }
+        if let Some(page) = self.retries[table].as_mut().filter(|_| self.options.address.kind.is_mirror()) {
+            changes.iter().for_each(|change| page.on_superseded(&change.key));
         }
-        // An earlier version would pass for the present one. If even its deletion is refused, the failure table names the key.
-        self.destination.write(table, progress, &outdated).await.map(drop)
+        for part in parts(&changes) {
+            let written = self.destination.write(table, &self.progress[table], part).await?;
+            self.on_written(table, part, &written);
+            self.refusals[table].on_written(part, written.refusals);
+        }
+        self.status.send_modify(|status| {
+            status.tables[table].copied += copied;
+            status.tables[table].changes += count - copied;
+        });
+        Ok(())
     }
 
-    fn stop_for(&self, table: usize, Refusal { change, cause }: &Refusal<'_>) -> Error {
-        let Options { address, .. } = self.options;
+    fn on_written(&mut self, table: usize, changes: &[Change], written: &Written<'_>) {
+        self.note_activity(true);
+        self.has_uncommitted = true;
+        self.last_change = Instant::now();
+        self.status.send_modify(|status| status.tables[table].nulled += written.nulled);
+        if self.is_mirror() {
+            let refused: HashSet<&Key> = written.refusals.iter().map(|refusal| &refusal.change.key).collect();
+            let accepted = changes.iter().filter(|change| !refused.contains(&change.key));
+            self.sentinels.on_accepted(&mut self.progress[table], accepted);
+        }
+    }
+
+    /// All refused changes that wait, each with its table.
+    fn held(&self) -> impl Iterator<Item = (usize, &Held)> {
+        let tables = self.refusals.iter().enumerate();
+        tables.flat_map(|(table, refusals)| refusals.held().map(move |held| (table, held)))
+    }
+
+    fn holds_too_much(&self) -> bool {
+        self.held().count() > HELD_MAX
+            || self.held().map(|(_, held)| held.change.bytes()).sum::<usize>() > HELD_BYTES_MAX
+    }
+
+    /// Without a failure table, a refused change stops the sink. In a mirror, it does so only if it is still the item's last change
+    /// when the sink has caught up. Otherwise correcting the item would not help.
+    fn stop_at_refusal(&self, must_decide: bool) -> Result<(), Error> {
+        let is_final = |held: &Held| must_decide || !self.is_mirror() || held.change.time_ms.is_none();
+        let Some((table, Held { change, cause })) = self.held().find(|(_, held)| is_final(held)) else {
+            return Ok(());
+        };
         let table = &self.progress[table].table;
-        let cure = match address.kind.is_mirror() {
-            true if self.refused.len() >= REFUSED_MAX => {
-                "Thousands are refused: correct them and give --copy-again"
-            }
+        let cure = match self.is_mirror() {
+            true if self.holds_too_much() => "Many more are refused: correct them and give --copy-again",
             true => "Correct the item and start again",
             false => "Raise the limit and start again",
         };
-        Error::Stopped(format!(
-            "{address} refuses the item {} of table {}: {cause}. {cure}, or give --on-failure table:NAME",
+        Err(Error::Stopped(format!(
+            "{} refuses the item {} of table {}: {cause}. {cure}, or give --on-failure table:NAME",
+            self.options.address,
             change.key.show(&table.key),
             table.name
-        ))
+        )))
+    }
+
+    /// A table of which the destination has refused too many items in a row.
+    fn refusing_table(&self) -> Option<usize> {
+        let limit = Some(self.options.refused_max).filter(|limit| *limit > 0)?;
+        self.refusals
+            .iter()
+            .position(|refusals| refusals.streak() >= limit && refusals.held().next().is_some())
+    }
+
+    fn explain_streak(&self, table: usize) -> String {
+        let refusals = &self.refusals[table];
+        let cause = refusals.held().last().map_or("", |held| &held.cause);
+        format!(
+            "{} has refused {} items of table {} in a row, so the sink takes it for broken, and waits. If the items are at fault, \
+             give --max-refused 0 to put them into the failure table. The last error: {cause}",
+            self.options.address,
+            refusals.streak(),
+            self.progress[table].table.name,
+        )
+    }
+
+    /// Moves the refused changes to the failure table.
+    async fn set_aside(&mut self, failure_table: &TableName) -> Result<(), Error> {
+        for table in 0..self.progress.len() {
+            let mut held = self.refusals[table].take_held();
+            if self.is_mirror() {
+                // The destination may have been broken, and mended since.
+                let changes = Vec::from_iter(held.into_iter().map(|held| held.change));
+                held = self.write_unjudged(table, &changes).await?;
+            }
+            for refusal in &held {
+                Failures { client: self.client, failure_table, progress: &self.progress[table] }
+                    .store(refusal)
+                    .await?;
+                self.note_activity(true);
+                self.status.send_modify(|status| status.tables[table].refused += 1);
+                self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
+            }
+            if self.is_mirror() {
+                // An earlier version would pass for the present one. If even its deletion is refused, the failure table names the key.
+                let outdated = held.into_iter().filter(|held| held.change.body.is_some());
+                let deletions = Vec::from_iter(outdated.map(|held| Change { body: None, ..held.change }));
+                self.write_unjudged(table, &deletions).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes changes whose refusal says nothing new of the destination. Returns those that it refuses.
+    async fn write_unjudged(&mut self, table: usize, changes: &[Change]) -> Result<Vec<Held>, Error> {
+        let mut refused = Vec::new();
+        for part in parts(changes) {
+            let written = self.destination.write(table, &self.progress[table], part).await?;
+            self.on_written(table, part, &written);
+            refused.extend(written.refusals.into_iter().map(Held::from));
+        }
+        Ok(refused)
+    }
+
+    async fn retry_failures(&mut self) -> Result<(), Error> {
+        for table in 0..self.progress.len() {
+            let changes = self.retries[table].as_mut().map(Page::take_changes).unwrap_or_default();
+            for part in parts(&changes) {
+                let written = self.destination.rewrite(table, &self.progress[table], part).await?;
+                self.on_written(table, part, &written);
+                for refusal in written.refusals {
+                    self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The pages of failures, with their tables. To be called after a commit that has caught up, which includes them.
+    pub(crate) fn take_retries(&mut self) -> Vec<(usize, Page)> {
+        self.retries.iter_mut().enumerate().filter_map(|(table, page)| Some((table, page.take()?))).collect()
+    }
+
+    /// A step without changes only moves the time on. Committing each would keep an idle destination writing.
+    fn is_commit_due(&self, checkpoints: &[Checkpoint], is_caught_up: bool) -> bool {
+        let ends_copy = self
+            .progress
+            .iter()
+            .zip(checkpoints)
+            .any(|(progress, checkpoint)| ends_copy(progress, checkpoint));
+        let interval = if self.last_change.elapsed() < QUIET {
+            BUSY_COMMIT_INTERVAL
+        } else {
+            self.options.idle_interval
+        };
+        let is_time = self.caught_up.is_none_or(|at| at.elapsed() >= interval);
+        self.has_uncommitted || ends_copy || !is_caught_up || is_time
     }
 
     async fn commit(&mut self, checkpoints: &[Checkpoint], is_caught_up: bool) -> Result<(), Error> {
         self.note_activity(true);
         for (table, (progress, checkpoint)) in self.progress.iter_mut().zip(checkpoints).enumerate() {
-            if progress.resolved_ms.is_none() && checkpoint.resolved_ms.is_some() {
+            if ends_copy(progress, checkpoint) {
                 self.destination.end_copy(table, progress).await?;
+                self.sentinels.on_deleted();
             }
             progress.position = Some(checkpoint.position.clone());
             progress.resolved_ms = checkpoint.resolved_ms;
+            progress.refused = self.refusals[table].saved_streak();
+        }
+        if self.is_mirror() {
+            self.sentinels.renew(self.destination, &mut self.progress).await?;
         }
         self.destination.commit(&self.progress).await?;
+        self.committed.clone_from(&self.progress);
+        self.has_uncommitted = false;
+        self.caught_up = is_caught_up.then(Instant::now);
+        Ok(())
+    }
+
+    fn show_progress(&self, checkpoints: &[Checkpoint], is_caught_up: bool) {
         self.status.send_modify(|status| {
-            status
-                .tables
-                .iter_mut()
-                .zip(checkpoints)
-                .for_each(|(table, it)| table.resolved_millis = it.resolved_ms);
+            for (table, checkpoint) in status.tables.iter_mut().zip(checkpoints) {
+                table.resolved_millis = checkpoint.resolved_ms;
+            }
             if is_caught_up {
                 status.phase = Phase::Following;
                 status.problem = None;
             }
         });
-        Ok(())
     }
+
+    /// Saves that a table needs a new copy, in place of all that is not committed.
+    pub(crate) async fn demand_copy(mut self, table: usize, cause: String) -> Result<(), Error> {
+        self.destination.roll_back().await?;
+        let Progress { table: definition, timeline, .. } = self.progress.swap_remove(table);
+        self.committed[table].demand_copy(DueCopy { table: definition, timeline, cause });
+        self.destination.commit(&self.committed).await
+    }
+}
+
+fn ends_copy(progress: &Progress, checkpoint: &Checkpoint) -> bool {
+    progress.resolved_ms.is_none() && checkpoint.resolved_ms.is_some()
+}
+
+/// Cuts changes into the parts that one write takes.
+fn parts(mut rest: &[Change]) -> impl Iterator<Item = &[Change]> {
+    std::iter::from_fn(move || {
+        let bytes_before =
+            rest.iter().scan(0, |sum, change| Some(std::mem::replace(sum, *sum + change.bytes())));
+        let (part, later) = rest.split_at(bytes_before.take_while(|bytes| *bytes < WRITE_BYTES).count());
+        rest = later;
+        (!part.is_empty()).then_some(part)
+    })
 }
 
 fn keep_last_of_each_key(changes: &mut Vec<Change>) {

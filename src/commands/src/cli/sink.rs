@@ -5,10 +5,14 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use axum::{Router, routing::get};
 use serde_json::json;
 use tokio::{net::TcpListener, sync::watch, time::sleep};
-use watertable_core::{delivery::RecordFormat, model::TableName};
+use watertable_client as client;
+use watertable_core::{
+    delivery::RecordFormat,
+    model::{AttributeName, TableName},
+};
 use watertable_sdk::Settings;
 use watertable_sink::{
-    self as sink, Address, Comparison, End, Options, Phase, Selection, Status, TableStatus,
+    self as sink, Address, Comparison, End, Options, Phase, Selection, Start, Status, TableStatus,
 };
 
 use super::{
@@ -17,18 +21,22 @@ use super::{
     filters, flags,
     node::signals::Signals,
     output::{counted, print_json, print_line, print_table, progress},
+    tail,
     ticker::{Ticker, seconds},
     time,
 };
 
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 const DIFFERENCES_SHOWN: usize = 20;
+const REFUSED_MAX_DEFAULT: usize = 10;
+const IDLE_INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(after_help = "Examples:
   watertable sink orders customers --to postgres://me@localhost/shop --column orders.total:numeric
-  watertable sink orders --to nats://localhost --format plain
+  watertable sink users=customers --to postgres://me@localhost/shop --omit email --rename _version=version
+  watertable sink orders --to nats://localhost --format plain --from 1h
   watertable sink products --to opensearch+https://me@localhost:9200 --password-file password.txt
   watertable sink verify orders --to postgres://me@localhost/shop
 
@@ -44,16 +52,38 @@ pub(super) struct Arguments {
     /// PostgreSQL: give an attribute a column of this type. With several tables, name the table.
     #[arg(long, value_name = "[TABLE.]ATTRIBUTE:TYPE")]
     column: Vec<String>,
+    /// PostgreSQL: set a column to NULL where the attribute's value does not fit its type, instead of refusing the item.
+    #[arg(long)]
+    null_on_mismatch: bool,
+    /// Leave a top-level attribute out. With several tables, name the table.
+    #[arg(long, value_name = "[TABLE.]ATTRIBUTE")]
+    omit: Vec<String>,
+    /// Give a top-level attribute another name in the destination. With several tables, name the table.
+    #[arg(long, value_name = "[TABLE.]ATTRIBUTE=NAME")]
+    rename: Vec<String>,
+    /// Replace each NUL character in an item by this text, which may be empty. PostgreSQL refuses a NUL.
+    #[arg(long, value_name = "TEXT")]
+    replace_nul: Option<String>,
     /// NATS: the form of the messages [default: lambda].
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// NATS: begin with the next change, without a message for each item that exists.
-    #[arg(long)]
+    /// Where a new sink begins, or one with --copy-again: snapshot (a copy of the items). For NATS also latest, trim-horizon,
+    /// a time like 2026-01-31T12:00:00Z or an age like 5m [default: snapshot].
+    #[arg(long, value_name = "START", value_parser = parse_start)]
+    from: Option<Start>,
+    /// NATS: the same as --from latest.
+    #[arg(long, conflicts_with = "from")]
     no_copy: bool,
     /// Keep what the destination refuses in this table, and go on. It is created if it does not exist.
     #[arg(long, value_name = "table:NAME")]
     on_failure: Option<String>,
-    /// Discard the saved progress and copy all given tables again: after a change of --filter, --column or --format, or to
+    /// With --on-failure: take the destination for broken, and wait, once it has refused this many items in a row; 0: never.
+    #[arg(long, value_name = "COUNT", default_value_t = REFUSED_MAX_DEFAULT, requires = "on_failure")]
+    max_refused: usize,
+    /// How often to save the progress while no table changes, from 1s to 1m [default: 10s].
+    #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
+    idle_interval: Option<Duration>,
+    /// Discard the saved progress and copy all given tables again: after a change of the options, or to
     /// repair a mirror. Stop the running sink first.
     ///
     /// In PostgreSQL and OpenSearch, this overwrites the mirror, and deletes the items that the table no longer has. With
@@ -76,12 +106,39 @@ enum Command {
         after_help = "Example:\n  watertable sink verify orders customers --to postgres://me@localhost/shop"
     )]
     Verify(Ends),
+    /// Try the items of the failure table again, and remove those that the destination accepts. Exits with 1 if some are left.
+    ///
+    /// A running sink does the work. If none runs, this command catches up as the sink, with the options that the sink has saved.
+    #[command(
+        after_help = "Example:\n  watertable sink retry orders --to postgres://me@localhost/shop --on-failure table:refused"
+    )]
+    Retry {
+        #[command(flatten)]
+        ends: Ends,
+        /// The sink's failure table.
+        #[arg(long, value_name = "table:NAME")]
+        on_failure: String,
+    },
+}
+
+fn parse_start(text: &str) -> Result<Start, String> {
+    if text.eq_ignore_ascii_case("snapshot") {
+        return Ok(Start::Snapshot);
+    }
+    match tail::parse_start(text) {
+        Ok(client::Start::Latest) => Ok(Start::Latest),
+        Ok(client::Start::TrimHorizon) => Ok(Start::TrimHorizon),
+        Ok(client::Start::AtTimestamp(time_ms)) => Ok(Start::Time(time_ms)),
+        _ => Err(format!(
+            "{text} is not snapshot, latest, trim-horizon, a time like 2026-01-31T12:00:00Z or an age like 5m"
+        )),
+    }
 }
 
 // These are parsed later: clap would print a wrong value, with the password in it.
 #[derive(Debug, clap::Args)]
 struct Ends {
-    /// The tables. For a mirror, their streams must have new images.
+    /// The tables. For a mirror, their streams must have new images. TABLE=NAME gives a table another name in the destination.
     #[arg(required = true, value_name = "TABLE")]
     tables: Vec<String>,
     /// The destination: postgres://, nats://, nats+tls://, opensearch+https:// or opensearch+http://.
@@ -96,8 +153,37 @@ struct Ends {
 }
 
 impl Ends {
-    fn tables(&self) -> Result<Vec<TableName>, Error> {
-        self.tables.iter().map(|text| table_name(text)).collect()
+    /// The tables, each with these options and with its name in the destination.
+    fn tables(&self, selection: &Selection) -> Result<Vec<(TableName, Selection)>, Error> {
+        let table = |text: &String| {
+            let (name, target_name) = match text.split_once('=').filter(|_| !text.contains("://")) {
+                Some((name, target_name)) => (table_name(name)?, Some(table_name(target_name)?)),
+                None => (table_name(text)?, None),
+            };
+            let target_name = target_name.filter(|target_name| *target_name != name);
+            Ok((name, Selection { target_name, ..selection.clone() }))
+        };
+        self.tables.iter().map(table).collect()
+    }
+
+    /// The options of a sink that has no flags but these.
+    fn options(&self, selection: &Selection, on_failure: Option<&str>) -> Result<Options, Error> {
+        let failure_table = on_failure.map(|text| {
+            table_name(
+                text.strip_prefix("table:")
+                    .ok_or(Error::Invalid("--on-failure takes table:NAME".to_owned()))?,
+            )
+        });
+        Ok(Options {
+            address: self.address()?,
+            tables: self.tables(selection)?,
+            failure_table: failure_table.transpose()?,
+            copies_again: false,
+            start: Start::Snapshot,
+            refused_max: REFUSED_MAX_DEFAULT,
+            idle_interval: IDLE_INTERVAL_DEFAULT,
+            until_idle: false,
+        })
     }
 
     fn address(&self) -> Result<Address, Error> {
@@ -107,7 +193,7 @@ impl Ends {
             address.password = Some(text.trim_end_matches(['\r', '\n']).to_owned());
         }
         let settings = Settings::of_process();
-        address.complete(|name| settings.variable(name));
+        address.complete(|name| settings.variable(name)).map_err(error_of)?;
         address.ca.clone_from(&self.to_ca);
         Ok(address)
     }
@@ -135,43 +221,75 @@ fn of_table<'a>(
     named.min_by_key(|(_, rest)| rest.len()).ok_or_else(unnamed)
 }
 
+/// As [`of_table`], for a value that goes on with an attribute's name.
+fn of_attribute<'a>(
+    tables: &'a mut [(TableName, Selection)],
+    flag: &str,
+    value: &'a str,
+) -> Result<(&'a mut Selection, &'a str), Error> {
+    let (selection, rest) = of_table(tables, value, '.')?;
+    if rest.contains('.') {
+        eprintln!("warning: in --{flag} {value}, a dot is taken for a part of the attribute's name");
+    }
+    Ok((selection, rest))
+}
+
+fn attribute_name(text: &str) -> Result<AttributeName, Error> {
+    AttributeName::parse(text).map_err(|error| Error::Invalid(error.to_string()))
+}
+
 impl Arguments {
     fn options(&self) -> Result<Options, Error> {
-        let address = self.ends.address()?;
-        if self.format.is_some() && address.kind.is_mirror() {
+        let common = Selection {
+            format: if self.format == Some(Format::Plain) {
+                RecordFormat::Plain
+            } else {
+                RecordFormat::Lambda
+            },
+            nul_replacement: self.replace_nul.clone(),
+            nulls_mismatches: self.null_on_mismatch,
+            ..Selection::default()
+        };
+        let mut options = self.ends.options(&common, self.on_failure.as_deref())?;
+        if self.format.is_some() && options.address.kind.is_mirror() {
             return Err(Error::Invalid("--format is only for NATS: a mirror has plain JSON".to_owned()));
         }
-        let format =
-            if self.format == Some(Format::Plain) { RecordFormat::Plain } else { RecordFormat::Lambda };
-        let selection = Selection { format, ..Selection::default() };
-        let mut tables: Vec<_> =
-            self.ends.tables()?.into_iter().map(|name| (name, selection.clone())).collect();
+        self.select(&mut options.tables)?;
+        Ok(Options {
+            copies_again: self.copy_again,
+            start: if self.no_copy { Start::Latest } else { self.from.unwrap_or(options.start) },
+            refused_max: self.max_refused,
+            idle_interval: self.idle_interval.unwrap_or(options.idle_interval),
+            until_idle: self.until_idle,
+            ..options
+        })
+    }
+
+    /// Gives each table the options that name it.
+    fn select(&self, tables: &mut [(TableName, Selection)]) -> Result<(), Error> {
         for value in &self.filter {
-            let (selection, pattern) = of_table(&mut tables, value, '=')?;
+            let (selection, pattern) = of_table(tables, value, '=')?;
             selection.filters.push(pattern.to_owned());
         }
         for value in &self.column {
-            let (selection, column) = of_table(&mut tables, value, '.')?;
-            if column.contains('.') {
-                eprintln!("warning: in --column {value}, a dot is taken for a part of the attribute's name");
-            }
+            let (selection, column) = of_attribute(tables, "column", value)?;
             selection.columns.push(column.parse().map_err(error_of)?);
         }
-        tables.iter().try_for_each(|(_, selection)| filters::check(&selection.filters))?;
-        let failure_table = self.on_failure.as_ref().map(|text| {
-            table_name(
-                text.strip_prefix("table:")
-                    .ok_or(Error::Invalid("--on-failure takes table:NAME".to_owned()))?,
-            )
-        });
-        Ok(Options {
-            address,
-            tables,
-            failure_table: failure_table.transpose()?,
-            copies_again: self.copy_again,
-            skips_copy: self.no_copy,
-            until_idle: self.until_idle,
-        })
+        for value in &self.omit {
+            let (selection, attribute) = of_attribute(tables, "omit", value)?;
+            selection.omitted.insert(attribute_name(attribute)?);
+        }
+        for value in &self.rename {
+            let (selection, names) = of_attribute(tables, "rename", value)?;
+            let invalid = || {
+                Error::Invalid(format!("--rename takes ATTRIBUTE=NAME, once for each attribute, not {value}"))
+            };
+            let (from, to) = names.rsplit_once('=').ok_or_else(invalid)?;
+            if selection.renamed.insert(attribute_name(from)?, attribute_name(to)?).is_some() {
+                return Err(invalid());
+            }
+        }
+        tables.iter().try_for_each(|(_, selection)| filters::check(&selection.filters))
     }
 }
 
@@ -184,8 +302,10 @@ fn error_of(error: sink::Error) -> Error {
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
-    if let Some(Command::Verify(ends)) = &arguments.command {
-        return verify(global, ends).await;
+    match &arguments.command {
+        Some(Command::Verify(ends)) => return verify(global, ends).await,
+        Some(Command::Retry { ends, on_failure }) => return retry(global, ends, on_failure).await,
+        None => {}
     }
     let options = arguments.options()?;
     let client = global.client()?;
@@ -206,6 +326,44 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         Output::Json => json!(now()).to_string(),
         Output::Table => format!("{word}: {}", counts(&now())),
     })?)
+}
+
+async fn retry(global: &Global, ends: &Ends, on_failure: &str) -> Result<(), Error> {
+    let options = ends.options(&Selection::default(), Some(on_failure))?;
+    let client = global.client()?;
+    let (status, watched) = watch::channel(Status::default());
+    let mut signals = Signals::listen();
+    let show_progress = async {
+        let mut ticker = Ticker::new(global.output);
+        loop {
+            sleep(SHOW_INTERVAL).await;
+            let status = watched.borrow().at(time::now_ms());
+            let is_asked = status.phase == Phase::StandingBy;
+            ticker.show(&if is_asked { "waiting for the running sink".to_owned() } else { line(&status) });
+        }
+    };
+    let left = tokio::select! {
+        left = sink::retry_failures(&client, options, &status, time::now_ms, Box::pin(signals.next())) => left.map_err(error_of)?,
+        () = show_progress => unreachable!("it shows the status for ever"),
+    };
+    if global.output == Output::Json {
+        let tables = left.iter().map(|(table, count)| json!({ "table": table, "stillRefused": count }));
+        print_json(&json!({ "tables": Vec::from_iter(tables) }))?;
+    }
+    let refused = left.iter().filter(|(_, count)| **count > 0);
+    let refused = Vec::from_iter(
+        refused.map(|(table, count)| format!("{} of {table}", counted(*count as u64, "item"))),
+    );
+    if !refused.is_empty() {
+        return Err(Error::Negative(format!(
+            "the destination still refuses {}: see the failure table",
+            refused.join(", ")
+        )));
+    }
+    if global.output == Output::Table {
+        print_line("No item of these tables is left in the failure table.")?;
+    }
+    Ok(())
 }
 
 async fn serve_metrics(
@@ -234,11 +392,15 @@ fn counts(status: &Status) -> String {
     let refused = Some(sum(|it| it.refused)).filter(|count| *count > 0);
     let refused =
         refused.map(|count| format!("; {count} of these were refused, and are in the failure table"));
+    let nulled = Some(sum(|table| table.nulled)).filter(|count| *count > 0);
+    let nulled =
+        nulled.map(|count| format!("; {} did not fit a column, and became NULL", counted(count, "value")));
     format!(
-        "{} copied, {}{}",
+        "{} copied, {}{}{}",
         counted(sum(|table| table.copied), "item"),
         counted(sum(|table| table.changes), "change"),
-        refused.unwrap_or_default()
+        refused.unwrap_or_default(),
+        nulled.unwrap_or_default()
     )
 }
 
@@ -261,7 +423,7 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
     let client = global.client()?;
     let mut documents = Vec::new();
     let mut complaints = Vec::new();
-    for table in ends.tables()? {
+    for (table, _) in ends.tables(&Selection::default())? {
         let bar = progress(global.output, 0, "comparing: {human_pos} items read");
         let compared = sink::verify(&client, &address, &table, &|compared| {
             bar.set_position(compared.table_items + compared.mirror_items)
@@ -291,9 +453,9 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
         let at_least = if is_cut_short { "at least " } else { "" };
         let hint = if is_behind {
             "the mirror is behind, and no sink is updating it. Start the sink and let it catch up. If items still differ, \
-             look for them in the --on-failure table, or restart the sink with --copy-again to overwrite the mirror"
+             try those of the --on-failure table again with `sink retry`, or restart the sink with --copy-again to overwrite the mirror"
         } else {
-            "look for these items in the --on-failure table. If they are not there, restart the sink with --copy-again to \
+            "if these items are in the --on-failure table, `sink retry` tries them again. Otherwise restart the sink with --copy-again to \
              overwrite the mirror"
         };
         let complaint =

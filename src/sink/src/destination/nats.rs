@@ -2,7 +2,7 @@
 //!
 //! The four calls of JetStream's API are plain requests here: the library's module for it would lengthen the build.
 
-use std::{cell::Cell, collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use async_nats::{Client, ConnectErrorKind, ConnectOptions, HeaderMap, RequestErrorKind, header};
 use async_trait::async_trait;
@@ -11,12 +11,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::ClientConfig;
 
-use super::{Context, Destination, Refusal, is_of_tls};
+use super::{Context, Destination, Refusal, Written, is_of_tls};
 use crate::{
     Address, Error,
     change::{Change, Key},
-    definition::{Progress, Table},
+    definition::Table,
     lease::{Lease, Leases, Store},
+    progress::Progress,
 };
 
 const PROGRESS_STREAM: &str = "WATERTABLE_SINKS";
@@ -28,14 +29,23 @@ const KEYS_MAX: usize = 512;
 // The server's `err_code`s.
 const NO_MESSAGE: u64 = 10037;
 const TOO_LARGE: u64 = 10054;
+const NO_STREAM: u64 = 10059;
 const WRONG_SEQUENCE: u64 = 10071;
 const NOT_CLUSTERED: u64 = 10074;
 
 pub(super) struct Nats<'a> {
     context: Context<'a>,
     leases: Leases<'a, JetStream>,
-    /// The number of each table's last message, which is its [`Progress::witness`].
-    last_messages: Vec<Cell<u64>>,
+    last_messages: Vec<RefCell<LastMessage>>,
+}
+
+/// Where a table's last message is stored.
+#[derive(Clone, Default)]
+struct LastMessage {
+    /// The [`Progress::witness`]; 0: there is none.
+    number: u64,
+    /// Absent in the progress of version 0.4. With a subject mapping, this is not the stream that has the subject.
+    stream: Option<String>,
 }
 
 struct JetStream {
@@ -98,8 +108,16 @@ impl JetStream {
     }
 
     /// A table's name is one token, also if it has dots.
+    fn subject_of(&self, name: &str) -> String {
+        format!("{}.{}", self.prefix, name.replace('.', "~"))
+    }
+
     fn subject(&self, table: &Table) -> String {
-        format!("{}.{}", self.prefix, table.name.as_str().replace('.', "~"))
+        self.subject_of(table.target_name())
+    }
+
+    fn progress_subject(&self, table: &Table) -> String {
+        format!("{PROGRESS_SUBJECT}.{}", self.subject_of(table.name.as_str()))
     }
 
     async fn request(
@@ -137,15 +155,43 @@ impl JetStream {
             .map(str::to_owned))
     }
 
-    /// Whether a stream has a message of this subject and number, or has had one of this number.
-    async fn has_stored(&self, stream: &str, subject: &str, message: u64) -> Result<bool, Error> {
+    /// Whether a stream has a sink's message with this number, or has had a message with this number.
+    async fn has_stored(&self, stream: &str, sink_id: &str, message: u64) -> Result<bool, Error> {
         match self.call(&format!("MSG.GET.{stream}"), json!({ "seq": message })).await? {
+            Err(Rejection { code: NO_STREAM, .. }) => Ok(false),
             Err(Rejection { code: NO_MESSAGE, .. }) => {
-                Ok(number(&self.call(&format!("INFO.{stream}"), json!({})).await??["state"]["last_seq"])?
-                    >= message)
+                Ok(number(&self.info(stream).await?["state"]["last_seq"])? >= message)
             }
-            answer => Ok(answer?["message"]["subject"] == subject),
+            answer => {
+                let headers = STANDARD
+                    .decode(answer?["message"]["hdrs"].as_str().unwrap_or_default())
+                    .unwrap_or_default();
+                Ok(String::from_utf8_lossy(&headers).contains(&format!("-{sink_id}-")))
+            }
         }
+    }
+
+    async fn has_messages(&self, stream: &str, subject: &str) -> Result<bool, Error> {
+        match self.call(&format!("MSG.GET.{stream}"), json!({ "last_by_subj": subject })).await? {
+            Err(Rejection { code: NO_MESSAGE, .. }) => Ok(false),
+            answer => Ok(answer.map(|_| true)?),
+        }
+    }
+
+    async fn info(&self, stream: &str) -> Result<Value, Error> {
+        Ok(self.call(&format!("INFO.{stream}"), json!({})).await??)
+    }
+
+    /// Gives the progress at least as many replicas as a stream of messages has. It could otherwise be lost with one server.
+    async fn replicate_progress_like(&self, stream: &str) -> Result<(), Error> {
+        let wanted = number(&self.info(stream).await?["config"]["num_replicas"])?;
+        let mut config = self.info(PROGRESS_STREAM).await?["config"].take();
+        if number(&config["num_replicas"])? < wanted {
+            config["num_replicas"] = wanted.into();
+            // A limit of the account may forbid this. The sink then still notices a loss of its progress.
+            let _ = self.call(&format!("UPDATE.{PROGRESS_STREAM}"), config).await?;
+        }
+        Ok(())
     }
 
     /// `kept`: the most messages of a subject; -1: all.
@@ -165,7 +211,7 @@ impl Store for JetStream {
     type Revision = u64;
 
     async fn load(&self, table: &Table) -> Result<Option<(u64, Lease)>, Error> {
-        let last = json!({ "last_by_subj": format!("{PROGRESS_SUBJECT}.{}", self.subject(table)) });
+        let last = json!({ "last_by_subj": self.progress_subject(table) });
         let answer = match self.call(&format!("MSG.GET.{PROGRESS_STREAM}"), last).await? {
             Err(Rejection { code: NO_MESSAGE, .. }) => return Ok(None),
             answer => answer?,
@@ -180,7 +226,7 @@ impl Store for JetStream {
     async fn save(&self, table: &Table, over: Option<u64>, lease: &Lease) -> Result<u64, Error> {
         let mut headers = HeaderMap::new();
         headers.insert(header::NATS_EXPECTED_LAST_SUBJECT_SEQUENCE, over.unwrap_or(0).to_string());
-        let subject = format!("{PROGRESS_SUBJECT}.{}", self.subject(table));
+        let subject = self.progress_subject(table);
         match self.request(&subject, headers, json!(lease).to_string()).await? {
             Err(Rejection { code: WRONG_SEQUENCE, .. }) => Err(Error::replaced()),
             answer => number(&answer?["seq"]),
@@ -198,8 +244,40 @@ impl<'a> Nats<'a> {
         Ok(Self {
             context,
             leases: Leases::new(store, context),
-            last_messages: vec![Cell::new(0); context.tables.len()],
+            last_messages: vec![RefCell::default(); context.tables.len()],
         })
+    }
+
+    /// The stream that takes a table's messages, which is created if there is none. Errors: it does not fit the progress.
+    async fn find_stream(
+        &self,
+        table: &Table,
+        progress: &Progress,
+        last: LastMessage,
+    ) -> Result<String, Error> {
+        let store = &self.leases.store;
+        let subject = store.subject(table);
+        let of_subject = store.stream_of(&subject).await?;
+        if last.number > 0 {
+            return match last.stream.or(of_subject) {
+                Some(stream) if store.has_stored(&stream, &progress.id, last.number).await? => Ok(stream),
+                _ => Err(lost(&subject)),
+            };
+        }
+        let Some(stream) = of_subject else {
+            let name = subject.replace('.', "-");
+            return store.create(&name, &subject, -1).await.map(|()| name);
+        };
+        let is_first_start = !progress.is_begun() && !self.context.copies_again;
+        if is_first_start && store.has_messages(&stream, &subject).await? {
+            return Err(Error::Stopped(format!(
+                "NATS has no progress of table {}, although {subject} has messages, so a sink has run before. To go on, start \
+                 the sink with --copy-again, and with --from a time before the last message, or without --from for the \
+                 table's current items",
+                table.name
+            )));
+        }
+        Ok(stream)
     }
 
     /// Publishes the changes of one key, each after the one before is stored.
@@ -214,7 +292,7 @@ impl<'a> Nats<'a> {
         let mut refusals = Vec::new();
         for change in changes {
             self.leases.ensure_held().await?;
-            let before = last.get();
+            let before = last.borrow().number;
             let mut headers = HeaderMap::new();
             // Ids count for a whole stream, which may get the same events from another sink, or other clusters' with the same ids.
             headers.insert(
@@ -238,7 +316,9 @@ impl<'a> Nats<'a> {
             if number <= before && stored["duplicate"] != true {
                 return Err(lost(&subject));
             }
-            last.set(last.get().max(number));
+            if number > last.borrow().number {
+                last.replace(LastMessage { number, stream: stored["stream"].as_str().map(str::to_owned) });
+            }
         }
         Ok(refusals)
     }
@@ -247,24 +327,25 @@ impl<'a> Nats<'a> {
 fn lost(subject: &str) -> Error {
     Error::Stopped(format!(
         "the stream of {subject} has lost messages that it had acknowledged. To go on, start the sink with \
-         --copy-again, which sends the table's current items and skips the changes that were not sent yet"
+         --copy-again. It then sends the table's current items, or with --from TIME the changes since that time"
     ))
 }
 
 #[async_trait(?Send)]
 impl Destination for Nats<'_> {
+    async fn load(&self, table: usize) -> Result<Option<Progress>, Error> {
+        self.leases.load(table).await
+    }
+
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
         let Some(all) = self.leases.acquire().await? else { return Ok(None) };
-        let store = &self.leases.store;
-        for (progress, last) in all.iter().zip(&self.last_messages) {
-            let subject = store.subject(&progress.table);
-            last.set(if self.context.options.copies_again { 0 } else { progress.witness });
-            match (store.stream_of(&subject).await?, last.get()) {
-                (None, 0) => store.create(&subject.replace('.', "-"), &subject, -1).await?,
-                (Some(_), 0) => {}
-                (Some(stream), last) if store.has_stored(&stream, &subject, last).await? => {}
-                _ => return Err(lost(&subject)),
+        for ((table, progress), last) in self.context.tables.iter().zip(&all).zip(&self.last_messages) {
+            if !self.context.copies_again {
+                last.replace(LastMessage { number: progress.witness, stream: progress.stream.clone() });
             }
+            let last = last.borrow().clone();
+            let stream = self.find_stream(table, progress, last).await?;
+            self.leases.store.replicate_progress_like(&stream).await?;
         }
         Ok(Some(all))
     }
@@ -278,17 +359,21 @@ impl Destination for Nats<'_> {
         table: usize,
         progress: &Progress,
         changes: &'a [Change],
-    ) -> Result<Vec<Refusal<'a>>, Error> {
+    ) -> Result<Written<'a>, Error> {
         let mut by_key: BTreeMap<&Key, Vec<&Change>> = BTreeMap::new();
         changes.iter().for_each(|change| by_key.entry(&change.key).or_default().push(change));
         let published =
             stream::iter(by_key.into_values()).map(|changes| self.publish(table, progress, changes));
-        published.buffer_unordered(KEYS_MAX).try_concat().await
+        published.buffer_unordered(KEYS_MAX).try_concat().await.map(Written::from)
     }
 
     async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
         let mut progress = progress.to_vec();
-        progress.iter_mut().zip(&self.last_messages).for_each(|(it, last)| it.witness = last.get());
+        for (progress, last) in progress.iter_mut().zip(&self.last_messages) {
+            let last = last.borrow().clone();
+            progress.witness = last.number;
+            progress.stream = last.stream;
+        }
         self.leases.commit(&progress).await
     }
 

@@ -1,7 +1,10 @@
 //! PostgreSQL. Rows and progress commit in one transaction; an advisory lock for each table keeps other processes standing by.
 
+mod certificates;
 mod connection;
+mod passfile;
 mod sql;
+mod tls;
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,12 +20,16 @@ use tokio_postgres::{Row, error::SqlState};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::connection::Connection;
-use self::{connection::cause, sql::Statements};
-use super::{Context, Destination, Mirror, Refusal};
+use self::{
+    connection::cause,
+    sql::{BroughtKeys, Statements},
+};
+use super::{Context, Destination, Mirror, Refusal, Written};
 use crate::{
     Error,
     change::{Change, Key},
-    definition::{Progress, Table},
+    definition::Table,
+    progress::Progress,
 };
 
 /// Has the server end the session of a process that hangs, so that its locks are free. The second setting is of version 14.
@@ -36,17 +43,18 @@ pub(super) struct Postgres<'a> {
     /// Of each table's progress.
     revisions: RefCell<Vec<i64>>,
     is_in_transaction: Cell<bool>,
+    /// For each table whose copy overwrites a mirror that has rows.
+    brought: RefCell<BTreeMap<usize, BroughtKeys>>,
 }
 
 impl<'a> Postgres<'a> {
     pub(super) async fn connect(context: Context<'a>) -> Result<Self, Error> {
-        context.tables.iter().try_for_each(sql::check)?;
         let connection = Connection::open(&context.options.address).await?;
         connection.client.batch_execute(SET_TIMEOUTS).await?;
         let statements =
             context.tables.iter().map(|table| Statements::new(&connection.schema, table)).collect();
-        let (revisions, is_in_transaction) = Default::default();
-        Ok(Self { connection, tables: context.tables, statements, revisions, is_in_transaction })
+        let (revisions, is_in_transaction, brought) = Default::default();
+        Ok(Self { connection, tables: context.tables, statements, revisions, is_in_transaction, brought })
     }
 
     async fn begin(&self) -> Result<(), Error> {
@@ -60,10 +68,11 @@ impl<'a> Postgres<'a> {
     async fn claim(&self, table: &Table, statements: &Statements) -> Result<Progress, Error> {
         let Connection { client, schema, .. } = &self.connection;
         let progress = match self.connection.saved(table).await? {
-            Some((progress, true)) => progress,
+            Some((progress, true)) if progress.table.target_name() == table.target_name() => progress,
             _ if self.connection.exists(&statements.relation).await? => {
                 return Err(Error::Stopped(format!(
-                    "{} exists, and no sink has made it: rename it, or add ?schema=NAME to the URL",
+                    "{} exists, and no sink has made it, or the progress of that sink is lost. If it is a mirror, drop it for a \
+                     new copy. Otherwise give the mirror another name with TABLE=NAME, or add ?schema=NAME to the URL",
                     statements.relation
                 )));
             }
@@ -79,18 +88,27 @@ impl<'a> Postgres<'a> {
     }
 
     /// Executes a statement for some changes. If their values are refused, it halves them until it knows which.
-    async fn execute<'c>(&self, statement: &str, changes: &[&'c Change]) -> Result<Vec<Refusal<'c>>, Error> {
+    async fn execute<'c>(
+        &self,
+        statement: &str,
+        changes: &[&'c Change],
+        written: &mut Written<'c>,
+    ) -> Result<(), Error> {
         let client = &self.connection.client;
-        let mut refusals = Vec::new();
         let mut parts = vec![changes];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
             self.begin().await?;
             client.batch_execute("SAVEPOINT part").await?;
             let [partition, sort] = key_arrays(part.iter().map(|change| &change.key));
             let items: Vec<_> = part.iter().map(|change| change.body.as_deref()).collect();
-            let Err(error) = client.execute(statement, &[&partition, &sort, &items]).await else {
-                client.batch_execute("RELEASE part").await?;
-                continue;
+            let error = match client.query_opt(statement, &[&partition, &sort, &items]).await {
+                Ok(row) => {
+                    let nulled: Option<i64> = row.map(|row| row.try_get(0)).transpose()?.flatten();
+                    written.nulled += nulled.unwrap_or(0).unsigned_abs();
+                    client.batch_execute("RELEASE part").await?;
+                    continue;
+                }
+                Err(error) => error,
             };
             // These depend on other rows, whose changes may be yet to come.
             let among_rows =
@@ -108,11 +126,16 @@ impl<'a> Postgres<'a> {
             }
             client.batch_execute("ROLLBACK TO part; RELEASE part").await?;
             match part.split_at(part.len() / 2) {
-                ([], [change]) => refusals.push(Refusal { change, cause: cause(&error) }),
+                ([], [change]) => written.refusals.push(Refusal { change, cause: cause(&error) }),
                 (first, second) => parts.extend([second, first]),
             }
         }
-        Ok(refusals)
+        Ok(())
+    }
+
+    /// The lock of a table does not depend on the name of its mirror, because the progress does not either.
+    fn lock_of(schema: &str, table: &Table) -> i64 {
+        lock_id(&sql::relation(schema, table.name.as_str()))
     }
 }
 
@@ -131,11 +154,19 @@ fn lock_id(relation: &str) -> i64 {
 
 #[async_trait(?Send)]
 impl Destination for Postgres<'_> {
+    async fn load(&self, table: usize) -> Result<Option<Progress>, Error> {
+        let saved = self.connection.saved(&self.tables[table]).await?;
+        Ok(saved.map(
+            |(progress, has_mirror)| if has_mirror { progress } else { progress.reset(&progress.table) },
+        ))
+    }
+
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
         let Connection { client, schema, .. } = &self.connection;
-        for Statements { relation, .. } in &self.statements {
+        self.tables.iter().try_for_each(sql::check)?;
+        for table in self.tables {
             if !client
-                .query_one("SELECT pg_try_advisory_lock($1)", &[&lock_id(relation)])
+                .query_one("SELECT pg_try_advisory_lock($1)", &[&Self::lock_of(schema, table)])
                 .await?
                 .try_get(0)?
             {
@@ -155,6 +186,14 @@ impl Destination for Postgres<'_> {
         if !self.connection.exists(&sql::progress_table(schema)).await? {
             client.batch_execute(&sql::create_progress(schema)).await?;
         }
+        if self.tables.iter().any(|table| table.selection.nulls_mismatches)
+            && client
+                .query_one("SELECT to_regproc($1) IS NULL", &[&sql::cast_function(schema)])
+                .await?
+                .try_get(0)?
+        {
+            client.batch_execute(&sql::create_cast_function(schema)).await?;
+        }
         let mut progress = Vec::new();
         for (table, statements) in self.tables.iter().zip(&self.statements) {
             progress.push(self.claim(table, statements).await?);
@@ -168,19 +207,36 @@ impl Destination for Postgres<'_> {
         Ok(self.connection.client.batch_execute("").await?)
     }
 
-    async fn begin_copy(&self, table: usize, before: &Progress) -> Result<(), Error> {
-        let relation = &self.statements[table].relation;
-        if before.table.key != self.tables[table].key {
-            return Err(Error::Stopped(format!(
-                "{relation} has another key than the table has now: drop it"
-            )));
+    fn check_copy(&self, table: usize, before: &Progress) -> Result<(), Error> {
+        if sql::key_columns(&before.table) == sql::key_columns(&self.tables[table]) {
+            return Ok(());
         }
+        let relation = &self.statements[table].relation;
+        Err(Error::Stopped(format!("{relation} has another key than the table has now: drop it")))
+    }
+
+    /// Deleting all rows first would set off `ON DELETE CASCADE`, which PostgreSQL never defers.
+    async fn begin_copy(&self, table: usize, before: &Progress) -> Result<bool, Error> {
+        let Connection { client, schema, .. } = &self.connection;
+        let relation = &self.statements[table].relation;
         self.begin().await?;
-        Ok(self
-            .connection
-            .client
-            .batch_execute(&sql::clear(relation, &before.table, &self.tables[table]))
-            .await?)
+        client.batch_execute(&sql::alter_columns(relation, &before.table, &self.tables[table])).await?;
+        if self.some_keys(table).await?.is_empty() {
+            return Ok(false);
+        }
+        let may_use_temporary =
+            client.query_one("SELECT has_database_privilege(current_database(), 'TEMP')", &[]).await?;
+        let keys_schema = if may_use_temporary.try_get(0)? { "pg_temp" } else { schema };
+        let brought = BroughtKeys::new(keys_schema, xxh3_64(relation.as_bytes()));
+        client.batch_execute(&brought.create()).await?;
+        self.brought.borrow_mut().insert(table, brought);
+        Ok(true)
+    }
+
+    async fn end_copy(&self, table: usize, _: &Progress) -> Result<(), Error> {
+        let Some(brought) = self.brought.borrow_mut().remove(&table) else { return Ok(()) };
+        assert!(self.is_in_transaction.get(), "a copy over existing rows is one transaction");
+        Ok(self.connection.client.batch_execute(&brought.delete_others(&self.statements[table])).await?)
     }
 
     async fn write<'a>(
@@ -188,15 +244,52 @@ impl Destination for Postgres<'_> {
         table: usize,
         _: &Progress,
         changes: &'a [Change],
-    ) -> Result<Vec<Refusal<'a>>, Error> {
-        let Statements { delete, insert, upsert, .. } = &self.statements[table];
-        let deleted: Vec<_> = changes.iter().filter(|it| it.body.is_none() && is_storable(&it.key)).collect();
-        let (copied, changed): (Vec<_>, Vec<_>) =
-            changes.iter().filter(|it| it.body.is_some()).partition(|it| it.time_ms.is_none());
-        let mut refusals = self.execute(delete, &deleted).await?;
-        refusals.extend(self.execute(upsert, &changed).await?);
-        refusals.extend(self.execute(insert, &copied).await?);
-        Ok(refusals)
+    ) -> Result<Written<'a>, Error> {
+        let Statements { delete, insert, upsert, refresh, .. } = &self.statements[table];
+        let deleted: Vec<_> =
+            changes.iter().filter(|change| change.body.is_none() && is_storable(&change.key)).collect();
+        let items = changes.iter().filter(|change| change.body.is_some());
+        let (copied, changed): (Vec<_>, Vec<_>) = items.clone().partition(|change| change.time_ms.is_none());
+        let brought = self.brought.borrow().get(&table).cloned();
+        if let Some(brought) = &brought {
+            let [partition, sort] =
+                key_arrays(items.map(|change| &change.key).filter(|key| is_storable(key)));
+            self.connection.client.execute(&brought.insert(), &[&partition, &sort]).await?;
+        }
+        let mut written = Written::default();
+        self.execute(delete, &deleted, &mut written).await?;
+        self.execute(upsert, &changed, &mut written).await?;
+        self.execute(if brought.is_some() { refresh } else { insert }, &copied, &mut written).await?;
+        Ok(written)
+    }
+
+    async fn existing(&self, table: usize, keys: &[Key]) -> Result<Vec<Key>, Error> {
+        let [partition, sort] = key_arrays(keys.iter());
+        let no_items = Vec::<&str>::new();
+        let rows = self
+            .connection
+            .client
+            .query(&self.statements[table].existing, &[&partition, &sort, &no_items])
+            .await?;
+        rows.iter().map(key_in).collect()
+    }
+
+    async fn some_keys(&self, table: usize) -> Result<Vec<Key>, Error> {
+        self.connection
+            .client
+            .query(&self.statements[table].some_keys, &[])
+            .await?
+            .iter()
+            .map(key_in)
+            .collect()
+    }
+
+    async fn roll_back(&self) -> Result<(), Error> {
+        self.brought.borrow_mut().clear();
+        if self.is_in_transaction.replace(false) {
+            self.connection.client.batch_execute("ROLLBACK").await?;
+        }
+        Ok(())
     }
 
     async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
@@ -223,11 +316,21 @@ impl Connection {
         Ok(self.client.query_one("SELECT to_regclass($1) IS NOT NULL", &[&relation]).await?.try_get(0)?)
     }
 
-    /// A table's progress, and whether the table of its name is still the one that was made for it.
+    /// A table's progress, and whether the table with the mirror's name is still the one that was made for it.
     async fn saved(&self, table: &Table) -> Result<Option<(Progress, bool)>, Error> {
-        let relation = Statements::new(&self.schema, table).relation;
-        let row = self.client.query_opt(&sql::load(&self.schema), &[&table.name.as_str(), &relation]).await?;
-        row.map(|row| Ok((Progress::decode(row.try_get(0)?)?, row.try_get(1)?))).transpose()
+        if !self.exists(&sql::progress_table(&self.schema)).await? {
+            return Ok(None);
+        }
+        let Some(row) = self.client.query_opt(&sql::load(&self.schema), &[&table.name.as_str()]).await?
+        else {
+            return Ok(None);
+        };
+        let progress = Progress::decode(row.try_get(0)?)?;
+        let made: u32 = row.try_get(1)?;
+        let relation = sql::relation(&self.schema, progress.table.target_name());
+        let found: Option<u32> =
+            self.client.query_one("SELECT to_regclass($1)::oid", &[&relation]).await?.try_get(0)?;
+        Ok(Some((progress, found == Some(made))))
     }
 }
 
@@ -238,14 +341,11 @@ fn key_in(row: &Row) -> Result<Key, Error> {
 #[async_trait(?Send)]
 impl Mirror for Connection {
     async fn progress(&self, table: &Table) -> Result<Option<Progress>, Error> {
-        if !self.exists(&sql::progress_table(&self.schema)).await? {
-            return Ok(None);
-        }
         Ok(self.saved(table).await?.and_then(|(progress, is_own)| is_own.then_some(progress)))
     }
 
     async fn has_sink(&self, table: &Table) -> Result<bool, Error> {
-        let lock = lock_id(&Statements::new(&self.schema, table).relation);
+        let lock = Postgres::lock_of(&self.schema, table);
         Ok(self
             .client
             .query_one("SELECT NOT pg_try_advisory_xact_lock_shared($1)", &[&lock])

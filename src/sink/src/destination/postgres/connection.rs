@@ -1,28 +1,23 @@
 //! Connects as libpq does for the same URL, and tells which errors pass.
 
-use std::{error::Error as _, sync::Arc, time::Duration};
+use std::{error::Error as _, time::Duration};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::{task::JoinSet, time::timeout};
-use tokio_postgres::{Client, Config, config::SslMode, error::SqlState};
-use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_rustls::rustls::{
-    self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{self, WebPkiSupportedAlgorithms},
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::ParsedCertificate,
+use tokio_postgres::{
+    Client, Config,
+    config::{Host, SslMode},
+    error::SqlState,
 };
+use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::sql;
+use super::{passfile, sql, tls::Tls};
 use crate::{Address, Error, destination::is_of_tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a machine may be silent. A statement may take any time.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+const DEFAULT_PORT: u16 = 5432;
 
 pub(crate) struct Connection {
     pub(super) client: Client,
@@ -36,15 +31,11 @@ impl Connection {
         let mut address = address.clone();
         let schema = address.parameters.remove("schema");
         schema.as_deref().map_or(Ok(()), sql::check_name)?;
-        let (mode, verifier) = tls_of(&mut address)?;
-        let tls = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = config_of(&address)?;
+        let tls = Tls::take_from(&mut address)?;
+        let mut config = config_of(&mut address)?;
         let time_limit = CONNECT_TIMEOUT * (1 + config.get_hosts().len() as u32);
-        let connecting = config.ssl_mode(mode).connect(MakeRustlsConnect::new(tls.with_no_client_auth()));
         let late = |_| Error::Unavailable(format!("{address} does not answer"));
-        let (client, connection) = timeout(time_limit, connecting).await.map_err(late)??;
-        let mut driver = JoinSet::new();
-        driver.spawn(async move { _ = connection.await }); // the client's next call fails, too
+        let (client, driver) = timeout(time_limit, connect(&mut config, tls)).await.map_err(late)??;
         let row = client
             .query_one("SELECT current_schema()::text, set_config('TimeZone', 'UTC', false)", &[])
             .await?;
@@ -54,7 +45,50 @@ impl Connection {
     }
 }
 
-fn config_of(address: &Address) -> Result<Config, Error> {
+async fn connect(config: &mut Config, tls: Tls) -> Result<(Client, JoinSet<()>), tokio_postgres::Error> {
+    let connector = MakeRustlsConnect::new(tls.config);
+    // No server offers TLS on a Unix socket, so libpq ignores `sslmode` there.
+    let is_local = config.get_hosts().iter().all(|host| matches!(host, Host::Unix(_)));
+    let mode = if is_local { SslMode::Disable } else { tls.mode };
+    let (client, connection) = match config.ssl_mode(mode).connect(connector.clone()).await {
+        // The server may offer TLS, and yet admit this user only without it.
+        Err(error)
+            if tls.may_fall_back
+                && (is_of_tls(&error)
+                    || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)) =>
+        {
+            config.ssl_mode(SslMode::Disable).connect(connector).await.map_err(|_| error)?
+        }
+        connected => connected?,
+    };
+    let mut driver = JoinSet::new();
+    driver.spawn(async move { _ = connection.await }); // the client's next call fails, too
+    Ok((client, driver))
+}
+
+/// Takes out or translates the parameters of libpq that the library does not know.
+fn translate_parameters(address: &mut Address) -> Result<(), Error> {
+    for without_effect in ["sslcompression", "fallback_application_name", "client_encoding"] {
+        address.parameters.remove(without_effect);
+    }
+    if address.parameters.remove("gssencmode").is_some_and(|mode| mode == "require") {
+        return Err(Error::Invalid("gssencmode=require is not supported: use TLS".to_owned()));
+    }
+    if let Some(wanted) = address.parameters.get_mut("target_session_attrs") {
+        let known = match wanted.as_str() {
+            "primary" => "read-write",
+            "standby" => "read-only",
+            "prefer-standby" => "any",
+            other => other,
+        };
+        *wanted = known.to_owned();
+    }
+    Ok(())
+}
+
+fn config_of(address: &mut Address) -> Result<Config, Error> {
+    translate_parameters(address)?;
+    let passfile = address.parameters.remove("passfile");
     let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
     let mut url =
         format!("postgres://{}/{}?application_name=watertable-sink", address.hosts, encode(&address.path));
@@ -64,97 +98,24 @@ fn config_of(address: &Address) -> Result<Config, Error> {
     if let Some(user) = &address.user {
         config.user(user);
     }
+    let password =
+        address.password.clone().or_else(|| password_in(&passfile?, &config, address.login.as_deref()));
     // With an empty password, it is the server that says that one is needed.
-    config.password(address.password.as_deref().unwrap_or_default());
+    config.password(password.unwrap_or_default());
     config.connect_timeout(CONNECT_TIMEOUT).tcp_user_timeout(SILENCE_MAX);
     config.keepalives_idle(SILENCE_MAX / 3).keepalives_interval(SILENCE_MAX / 3);
     Ok(config)
 }
 
-/// Takes the parameters that the library does not know. Source: PostgreSQL's manual, "SSL Support".
-fn tls_of(address: &mut Address) -> Result<(SslMode, Verifier), Error> {
-    let file = address.parameters.remove("sslrootcert");
-    let demands_tls = address.ca.is_some();
-    let has_authorities = file.is_some() || demands_tls;
-    address.ca = address.ca.take().or(file.filter(|file| file != "system").map(Into::into));
-    let name = address.parameters.remove("sslmode");
-    let name = name.as_deref().unwrap_or(if has_authorities { "verify-full" } else { "prefer" });
-    let mode = match name {
-        "disable" | "allow" | "prefer" if demands_tls => {
-            return Err(Error::Invalid(format!("--to-ca demands TLS, but sslmode is {name}")));
-        }
-        "disable" => SslMode::Disable,
-        "allow" | "prefer" => SslMode::Prefer,
-        "require" | "verify-ca" | "verify-full" => SslMode::Require,
-        _ => {
-            return Err(Error::Invalid(
-                "sslmode is disable, prefer, require, verify-ca or verify-full".to_owned(),
-            ));
-        }
+/// The password that a password file has for the first host. `login`: the name of the user who runs this process.
+fn password_in(path: &str, config: &Config, login: Option<&str>) -> Option<String> {
+    let host = match config.get_hosts().first()? {
+        Host::Tcp(name) => name,
+        Host::Unix(_) => "localhost",
     };
-    let authorities =
-        (has_authorities || name.starts_with("verify")).then(|| address.authorities()).transpose()?;
-    let algorithms = crypto::ring::default_provider().signature_verification_algorithms;
-    Ok((
-        mode,
-        Verifier { roots: authorities.map(|it| it.roots()), checks_name: name == "verify-full", algorithms },
-    ))
-}
-
-/// Checks as much of a certificate as `sslmode` says.
-#[derive(Debug)]
-struct Verifier {
-    roots: Option<Arc<RootCertStore>>,
-    checks_name: bool,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
-            if self.checks_name {
-                verify_server_name(&parsed, name)?;
-            }
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    let port = config.get_ports().first().copied().unwrap_or(DEFAULT_PORT).to_string();
+    let user = config.get_user().or(login)?;
+    passfile::look_up(&passfile::read(path)?, [host, &port, config.get_dbname().unwrap_or(user), user])
 }
 
 /// What the server has said, or what went wrong on the way.

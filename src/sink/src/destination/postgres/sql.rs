@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use watertable_core::model::{KeyAttribute, KeyType};
 
-use crate::{Column, Error, change::key_attributes, definition::Table};
+use crate::{Column, Error, change::key_attributes, definition::Table, sentinels::SENTINELS_MAX};
 
 /// PostgreSQL cuts longer names without an error.
 const NAME_BYTES_MAX: usize = 63;
 const PROGRESS_TABLE: &str = "watertable_sinks";
+/// The function that converts a text to the type of its second argument, and returns NULL if the text does not fit.
+const CAST_FUNCTION: &str = "watertable_cast";
 /// The parameters of the statements about items: partition keys, sort keys and items, as text.
 const GIVEN: &str = "unnest($1::text[], $2::text[], $3::text[]::jsonb[]) AS given (key0, key1, item)";
 
@@ -20,8 +22,19 @@ fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-fn column_of(key: &KeyAttribute) -> &str {
-    if key.name.as_str() == "item" { "item_key" } else { key.name.as_str() }
+fn column_of<'a>(table: &'a Table, key: &'a KeyAttribute) -> &'a str {
+    let name = table.selection.name_of(&key.name).as_str();
+    if name == "item" { "item_key" } else { name }
+}
+
+/// The names and types of a mirror's key columns.
+pub(super) fn key_columns(table: &Table) -> Vec<(&str, KeyType)> {
+    key_attributes(&table.key).map(|key| (column_of(table, key), key.kind)).collect()
+}
+
+/// The mirror of this name. `schema`: an [`identifier`].
+pub(super) fn relation(schema: &str, name: &str) -> String {
+    format!("{schema}.{}", identifier(name))
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
@@ -35,32 +48,62 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 
 /// Checks that PostgreSQL can have a table's names.
 pub(super) fn check(table: &Table) -> Result<(), Error> {
+    /// Source: PostgreSQL's manual, "System Columns".
+    const SYSTEM_COLUMNS: [&str; 6] = ["tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"];
     let mut taken = BTreeSet::from(["item"]);
-    for name in
-        key_attributes(&table.key).map(column_of).chain(table.selection.columns.iter().map(|it| &*it.name))
-    {
+    let keys = key_columns(table).into_iter().map(|(name, _)| name);
+    for name in keys.chain(table.selection.columns.iter().map(|column| &*column.name)) {
         check_name(name)?;
+        if SYSTEM_COLUMNS.contains(&name) {
+            return Err(Error::Invalid(format!(
+                "PostgreSQL reserves the column name {name}: give --rename {name}=NAME"
+            )));
+        }
         if !taken.insert(name) {
             return Err(Error::Invalid(format!("table {} has a column {name} already", table.name)));
         }
     }
-    check_name(table.name.as_str())
+    let advice =
+        |error| Error::Invalid(format!("{error}. Give the table a shorter name with {}=NAME", table.name));
+    check_name(table.target_name()).map_err(advice)
 }
 
-/// The value of a column, from the item in this row. Casts of text fail where those of JSON would round.
-fn lifted(row: &str, column: &Column) -> String {
+/// The value of a column, from the item in this row. Casts of text fail where those of JSON would round. With a `cast_function`, a
+/// value that does not fit gives NULL instead of an error.
+fn lifted(row: &str, column: &Column, cast_function: Option<&str>) -> String {
+    const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$";
     let json = format!("({row}.item -> {})", literal(&column.name));
     let text = format!("({row}.item ->> {})", literal(&column.name));
-    match column.kind() {
+    let kind = column.kind();
+    let cast = |text: &str| match cast_function {
+        Some(function) => format!("{function}({text}, NULL::{kind})"),
+        None => format!("{text}::{kind}"),
+    };
+    match kind {
         "jsonb" => json,
+        "text" => text,
+        "bytea" if cast_function.is_some() => {
+            format!("CASE WHEN {text} ~ '{BASE64}' THEN decode({text}, 'base64') END")
+        }
         "bytea" => format!("decode({text}, 'base64')"),
-        // PostgreSQL would also take "now" and "01/02/03", and milliseconds as a year of five digits.
-        kind @ ("timestamptz" | "date") => format!(
-            "CASE WHEN jsonb_typeof({json}) = 'number' AND {text} ~ '^-?[0-9]{{1,11}}([.]|$)' \
-             THEN to_timestamp({text}::float8)::{kind} WHEN {text} ~ '^[0-9]{{4}}-' THEN {text}::{kind} \
-             ELSE ('neither ISO 8601 nor a number (N) of seconds: ' || {text})::{kind} END"
-        ),
-        kind => format!("{text}::{kind}"),
+        "timestamptz" | "date" => {
+            let has_digits = |most: u8| {
+                format!("jsonb_typeof({json}) = 'number' AND {text} ~ '^-?[0-9]{{1,{most}}}([.]|$)'")
+            };
+            // As seconds, a number of 12 digits would be after the year 5000.
+            let is_seconds = if column.is_in_milliseconds() { "false".to_owned() } else { has_digits(11) };
+            // PostgreSQL would also take "now" and "01/02/03".
+            format!(
+                "CASE WHEN {is_seconds} THEN to_timestamp({text}::float8)::{kind} \
+                 WHEN {} THEN to_timestamp({text}::float8 / 1000)::{kind} WHEN {text} ~ '^[0-9]{{4}}-' THEN {} ELSE {} END",
+                has_digits(14),
+                cast(&text),
+                cast(&format!(
+                    "('neither ISO 8601 nor a number (N) of seconds or milliseconds: ' || {text})"
+                )),
+            )
+        }
+        _ => cast(&text),
     }
 }
 
@@ -68,22 +111,31 @@ fn lifted(row: &str, column: &Column) -> String {
 pub(super) struct Statements {
     pub relation: String,
     pub create: String,
+    /// If values that do not fit their columns become NULL, the next three statements return how many did.
     pub insert: String,
     pub upsert: String,
+    /// As `upsert`, but leaves a row alone that is right already. So a new copy fires no trigger for it.
+    pub refresh: String,
     pub delete: String,
+    /// Reads those of the given keys that exist.
+    pub existing: String,
+    /// Reads a few keys.
+    pub some_keys: String,
     /// Reads the keys and the items that are given.
     pub select: String,
     /// Reads all keys.
     pub keys: String,
+    /// The condition that the row `mirror` has the key `given`.
+    matches: String,
 }
 
 impl Statements {
     /// `schema`: an [`identifier`].
     pub(super) fn new(schema: &str, table: &Table) -> Self {
-        let relation = format!("{schema}.{}", identifier(table.name.as_str()));
+        let relation = relation(schema, table.target_name());
         let [mut names, mut definitions, mut values, mut texts, mut matches] = [const { Vec::new() }; 5];
         for (at, key) in key_attributes(&table.key).enumerate() {
-            let name = identifier(column_of(key));
+            let name = identifier(column_of(table, key));
             let (kind, value, text) = match key.kind {
                 KeyType::S => ("text", format!("given.key{at}"), format!("mirror.{name}")),
                 KeyType::N => ("numeric", format!("given.key{at}::numeric"), format!("mirror.{name}::text")),
@@ -102,12 +154,21 @@ impl Statements {
         let key = names.join(", ");
         let mut updates = "item = excluded.item".to_owned();
         let mut agrees = "true".to_owned();
+        let mut differs = "mirror.item <> excluded.item".to_owned();
+        let mut nulled = "0".to_owned();
+        let cast_function = table.selection.nulls_mismatches.then(|| cast_function(schema));
         for column in &table.selection.columns {
+            let lifted = |row| lifted(row, column, cast_function.as_deref());
             let name = identifier(&column.name);
             definitions.push(format!("{name} {}", column.kind()));
-            values.push(lifted("given", column));
+            values.push(lifted("given"));
+            differs += &format!(" OR mirror.{name} IS DISTINCT FROM excluded.{name}");
+            nulled += &format!(
+                " + (mirror.{name} IS NULL AND mirror.item ->> {} IS NOT NULL)::int",
+                literal(&column.name)
+            );
             updates += &format!(", {name} = excluded.{name}");
-            agrees += &format!(" AND mirror.{name} IS NOT DISTINCT FROM {}", lifted("mirror", column));
+            agrees += &format!(" AND mirror.{name} IS NOT DISTINCT FROM {}", lifted("mirror"));
             names.push(name);
         }
         let [names, definitions, values, texts] =
@@ -116,36 +177,86 @@ impl Statements {
         let insert = format!(
             "INSERT INTO {relation} AS mirror ({names}, item) SELECT {values}, given.item FROM {GIVEN}"
         );
+        let upsert = format!("{insert} ON CONFLICT ({key}) DO UPDATE SET {updates}");
+        let counting = |statement: &str| match cast_function {
+            Some(_) => format!(
+                "WITH written AS ({statement} RETURNING {nulled} AS nulled) SELECT sum(nulled) FROM written"
+            ),
+            None => statement.to_owned(),
+        };
+        let keys = format!("SELECT ARRAY[{texts}] FROM {relation} AS mirror");
         Self {
             create: format!(
                 "CREATE TABLE {relation} ({definitions}, item jsonb NOT NULL, PRIMARY KEY ({key}))"
             ),
-            upsert: format!("{insert} ON CONFLICT ({key}) DO UPDATE SET {updates}"),
+            insert: counting(&insert),
+            upsert: counting(&upsert),
+            refresh: counting(&format!("{upsert} WHERE {differs}")),
             delete: format!("DELETE FROM {relation} AS mirror USING {GIVEN} WHERE {matches}"),
             select: format!(
                 "SELECT ARRAY[{texts}], CASE WHEN {agrees} THEN mirror.item::text ELSE 'null' END \
                  FROM {relation} AS mirror, {GIVEN} WHERE {matches}"
             ),
-            keys: format!("SELECT ARRAY[{texts}] FROM {relation} AS mirror"),
-            insert,
+            existing: format!("{keys}, {GIVEN} WHERE {matches}"),
+            some_keys: format!("{keys} LIMIT {SENTINELS_MAX}"),
+            keys,
+            matches,
             relation,
         }
     }
 }
 
-/// Empties a mirror for a new copy, and gives it that copy's columns. Unlike `TRUNCATE`, `DELETE` leaves queries the old rows.
-pub(super) fn clear(relation: &str, before: &Table, after: &Table) -> String {
+/// Gives a mirror the columns of a new copy.
+pub(super) fn alter_columns(relation: &str, before: &Table, after: &Table) -> String {
     let [before, after] = [before, after].map(|table| &table.selection.columns);
-    let dropped = before
-        .iter()
-        .filter(|it| !after.contains(it))
-        .map(|it| format!("DROP IF EXISTS {}", identifier(&it.name)));
-    let added = after
-        .iter()
-        .filter(|it| !before.contains(it))
-        .map(|it| format!("ADD {} {}", identifier(&it.name), it.kind()));
-    let changes = dropped.chain(added).map(|change| format!("ALTER TABLE {relation} {change}; "));
-    changes.chain([format!("DELETE FROM {relation}")]).collect()
+    let dropped = before.iter().filter(|column| !after.contains(column));
+    let dropped = dropped.map(|column| format!("DROP IF EXISTS {}", identifier(&column.name)));
+    let added = after.iter().filter(|column| !before.contains(column));
+    let added = added.map(|column| format!("ADD {} {}", identifier(&column.name), column.kind()));
+    dropped.chain(added).map(|change| format!("ALTER TABLE {relation} {change}; ")).collect()
+}
+
+/// The keys that a new copy has brought so far. The table exists only within the copy's transaction.
+#[derive(Clone)]
+pub(super) struct BroughtKeys(String);
+
+impl BroughtKeys {
+    /// `schema`: an [`identifier`], or `pg_temp`. `number` tells the mirrors apart.
+    pub(super) fn new(schema: &str, number: u64) -> Self {
+        Self(format!("{schema}.watertable_copy_{number:016x}"))
+    }
+
+    pub(super) fn create(&self) -> String {
+        let kind = if self.0.starts_with("pg_temp.") { "TEMPORARY" } else { "UNLOGGED" };
+        format!("CREATE {kind} TABLE {} (key0 text, key1 text)", self.0)
+    }
+
+    /// Takes partition keys and sort keys.
+    pub(super) fn insert(&self) -> String {
+        format!("INSERT INTO {} SELECT * FROM unnest($1::text[], $2::text[])", self.0)
+    }
+
+    /// Deletes the other rows of a mirror. That reads the whole mirror, so no timeout for ordinary statements may end it.
+    pub(super) fn delete_others(&self, Statements { relation, matches, .. }: &Statements) -> String {
+        format!(
+            "SET LOCAL statement_timeout = 0; ANALYZE {keys}; \
+             DELETE FROM {relation} AS mirror WHERE NOT EXISTS (SELECT FROM {keys} AS given WHERE {matches}); DROP TABLE {keys}",
+            keys = self.0
+        )
+    }
+}
+
+pub(super) fn cast_function(schema: &str) -> String {
+    format!("{schema}.{CAST_FUNCTION}")
+}
+
+/// An assignment in PL/pgSQL reads a text as a cast does.
+pub(super) fn create_cast_function(schema: &str) -> String {
+    format!(
+        "CREATE FUNCTION {}(value text, INOUT result anyelement) LANGUAGE plpgsql STABLE AS \
+         $$ BEGIN result := value; EXCEPTION WHEN data_exception THEN result := NULL; END $$",
+        cast_function(schema)
+    )
 }
 
 pub(super) fn progress_table(schema: &str) -> String {
@@ -161,11 +272,9 @@ pub(super) fn create_progress(schema: &str) -> String {
     )
 }
 
-/// Takes a name and its relation.
+/// Takes a table's name.
 pub(super) fn load(schema: &str) -> String {
-    format!(
-        "SELECT progress::text, (relation = to_regclass($2)) IS TRUE FROM {schema}.{PROGRESS_TABLE} WHERE name = $1"
-    )
+    format!("SELECT progress::text, relation::oid FROM {schema}.{PROGRESS_TABLE} WHERE name = $1")
 }
 
 /// Takes a name, its relation and its progress.

@@ -1,0 +1,200 @@
+//! Tries the items of the failure table again.
+//!
+//! A mirror must get an item's present version, and only at a point in time that has this version. So a session reads the items
+//! from the table before it joins the consumers. It writes them with its first commit that has all writes from before the session,
+//! unless a change of the same item has come by then. NATS gets the stored messages as they are.
+//!
+//! A *pass* goes through the failures of one table, with one page in each session. A sink of a mirror makes a pass by itself when it
+//! becomes active, and after it has waited for a broken destination. `sink retry` requests one through the failure table.
+
+use std::collections::{BTreeMap, btree_map::Entry};
+
+use watertable_client::{self as client, BatchGet, Code};
+use watertable_core::stream::Cursor;
+
+use crate::{
+    Error,
+    change::{Change, Converter, Key},
+    failures::{Failure, Failures},
+};
+
+/// The failures in a page. Their items may have grown to 400 KB each, so the bytes are counted, too.
+const PAGE_COUNT_MAX: usize = 2000;
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Keys in one read of a table.
+const KEYS_MAX: usize = 25;
+
+/// The passes of a process that have not ended, by table.
+#[derive(Default)]
+pub(crate) struct Passes {
+    pending: BTreeMap<usize, Pass>,
+    /// Whether the access key lacks the rights. A key that was made for version 0.4 may only write to the failure table.
+    is_denied: bool,
+}
+
+#[derive(Default)]
+struct Pass {
+    /// The id of the last failure that was tried.
+    after: Option<String>,
+    is_requested: bool,
+}
+
+/// A page of one table's failures.
+#[derive(Default)]
+pub(crate) struct Page {
+    /// What is still to be written.
+    changes: BTreeMap<Key, Vec<Change>>,
+    /// The ids of the failures of each key that has not been refused again.
+    resolved: BTreeMap<Key, Vec<String>>,
+    /// Where the next page begins, if there is one.
+    next: Option<String>,
+}
+
+impl Page {
+    /// A change of the stream was written to a mirror. It is newer than the item that was read.
+    pub(crate) fn on_superseded(&mut self, key: &Key) {
+        self.changes.remove(key);
+    }
+
+    pub(crate) fn on_refused(&mut self, key: &Key) {
+        self.resolved.remove(key);
+    }
+
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes).into_values().flatten().collect()
+    }
+
+    fn add(&mut self, failure: &Failure) {
+        self.resolved.entry(failure.key.clone()).or_default().extend(failure.ids.iter().cloned());
+    }
+}
+
+/// A write that stands for no change of the stream.
+fn rewritten(key: Key, body: Option<String>, event_id: u128) -> Change {
+    Change { key, body, time_ms: Some(0), version: Cursor::default(), event_id }
+}
+
+impl Passes {
+    /// Begins a pass for each of so many tables that has none.
+    pub(crate) fn begin_all(&mut self, tables: usize) {
+        for table in 0..tables {
+            self.pending.entry(table).or_default();
+        }
+    }
+
+    /// Ends a table's pass without trying anything.
+    pub(crate) fn skip(&mut self, table: usize) -> Option<Page> {
+        self.pending.remove(&table);
+        None
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        !self.is_denied && !self.pending.is_empty()
+    }
+
+    pub(crate) fn is_denied(&self) -> bool {
+        self.is_denied
+    }
+
+    /// Returns `None` for a denial, after which the process tries nothing again.
+    fn unless_denied<T>(&mut self, result: Result<T, client::Error>) -> Result<Option<T>, Error> {
+        match result {
+            Err(error) if error.code() == Code::PermissionDenied => {
+                self.is_denied = true;
+                Ok(None)
+            }
+            result => Ok(Some(result?)),
+        }
+    }
+
+    /// Reads the next page of a table, if a pass is due. `mirror`: what converts its items, if the destination is a mirror.
+    pub(crate) async fn next_page(
+        &mut self,
+        table: usize,
+        failures: Failures<'_>,
+        mirror: Option<&Converter>,
+    ) -> Result<Option<Page>, Error> {
+        if self.is_denied {
+            return Ok(None);
+        }
+        let is_requested = self.unless_denied(failures.is_retry_requested(true).await)?;
+        if is_requested == Some(true) && self.pending.get(&table).is_none_or(|pass| !pass.is_requested) {
+            self.pending.insert(table, Pass { after: None, is_requested: true });
+        }
+        let Some(pass) = self.pending.get(&table).filter(|_| !self.is_denied) else { return Ok(None) };
+        let read = failures.read(pass.after.as_deref(), PAGE_COUNT_MAX, PAGE_BYTES_MAX).await;
+        let Some((found, has_more)) = self.unless_denied(read)? else { return Ok(None) };
+        let Some(converter) = mirror else { return Ok(Some(page_of_messages(found, has_more))) };
+        let page = page_of_items(failures, converter, &found, has_more).await;
+        self.unless_denied(page)
+    }
+
+    /// To be called once a page is written and committed. Deletes the failures that are resolved.
+    pub(crate) async fn end_page(
+        &mut self,
+        table: usize,
+        failures: Failures<'_>,
+        page: Page,
+    ) -> Result<(), Error> {
+        let Entry::Occupied(mut pass) = self.pending.entry(table) else {
+            unreachable!("a page belongs to a pass")
+        };
+        let mut deleted = failures.delete(&Vec::from_iter(page.resolved.into_values().flatten())).await;
+        if deleted.is_ok() && page.next.is_none() && pass.get().is_requested {
+            deleted = failures.delete(&[failures.request_id()]).await;
+        }
+        match page.next {
+            _ if deleted.is_err() => {}
+            Some(next) => pass.get_mut().after = Some(next),
+            None => _ = pass.remove(),
+        }
+        self.unless_denied(deleted).map(drop)
+    }
+}
+
+fn last_id(failures: &[Failure]) -> Option<String> {
+    failures.last()?.ids.last().cloned()
+}
+
+fn page_of_messages(failures: Vec<Failure>, has_more: bool) -> Page {
+    let mut page = Page { next: last_id(&failures).filter(|_| has_more), ..Page::default() };
+    for failure in failures {
+        page.add(&failure);
+        let change = rewritten(failure.key.clone(), Some(failure.record), failure.event_id);
+        page.changes.entry(failure.key).or_default().push(change);
+    }
+    page
+}
+
+/// Reads the present versions of the items.
+async fn page_of_items(
+    Failures { client, progress, .. }: Failures<'_>,
+    converter: &Converter,
+    failures: &[Failure],
+    has_more: bool,
+) -> Result<Page, client::Error> {
+    let mut page = Page { next: last_id(failures).filter(|_| has_more), ..Page::default() };
+    let mut bytes = 0;
+    for (number, some) in failures.chunks(KEYS_MAX).enumerate() {
+        if bytes >= PAGE_BYTES_MAX {
+            page.next = last_id(&failures[..number * KEYS_MAX]);
+            break;
+        }
+        let mut bodies: BTreeMap<Key, Option<String>> =
+            some.iter().map(|failure| (failure.key.clone(), None)).collect();
+        let keys = bodies.keys().filter_map(|key| key.to_item(&progress.table.key)).collect();
+        let get = BatchGet { table: progress.table.name.clone(), keys, consistent: true, projection: None };
+        for (_, item) in client.batch_get(&[get]).await? {
+            let change =
+                converter.mirrored(&item).expect("an item that was decoded can be encoded, and has its key");
+            bodies.insert(change.key, change.body);
+        }
+        some.iter().for_each(|failure| page.add(failure));
+        for (key, body) in bodies {
+            let change = rewritten(key.clone(), body, 0);
+            bytes += change.bytes();
+            page.changes.insert(key, vec![change]);
+        }
+    }
+    Ok(page)
+}
