@@ -206,6 +206,14 @@ groups:
         annotations:
           summary: "consumer {{ $labels.consumer }} of {{ $labels.table }} is about to lose records"
           description: "Records are kept for 24 hours, unless the table says otherwise; `watertable consumer describe` says who reads."
+      # The nodes see this even if nobody scrapes the sink. sink-alerts.yaml has the alerts on a sink's own metrics.
+      - alert: WatertableSinkNotReading
+        expr: max by (consumer, table) (watertable_consumer_lag_seconds{consumer=~"sink-(postgres|nats|opensearch)-.*"}) > 5 * 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "a sink of {{ $labels.table }} has left changes unread for {{ $value | humanizeDuration }}"
+          description: "`watertable cluster status` shows the sink of {{ $labels.consumer }}. If it is no longer needed, delete that consumer."
       - alert: WatertableRecordsGivenUp
         expr: increase(watertable_trigger_records_discarded_total[15m]) > 0
         labels: { severity: warning }
