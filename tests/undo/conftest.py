@@ -8,6 +8,9 @@ import pytest
 from harness.nodes import TIMEOUT_SECONDS
 from harness.served import PROGRAM, QUICK, cluster, moment, new_name
 
+# The outcomes of the items that an undo does not leave alone.
+UNDONE = ("restored", "unchanged")
+
 
 @pytest.fixture(scope="session")
 def nodes(tmp_path_factory):
@@ -35,14 +38,29 @@ def item(id, **numbers):
 
 
 class Table:
-    def __init__(self, node, view="NEW_AND_OLD_IMAGES"):
+    def __init__(self, node, view="NEW_AND_OLD_IMAGES", flags=()):
         self.node, self.name = node, new_name()
-        node.run(
-            "table", "create", self.name, "--key", "id:S", "--partitions", 2, *(["--stream", view] if view else [])
-        )
+        stream = ["--stream", view] if view else []
+        node.run("table", "create", self.name, "--key", "id:S", "--partitions", 2, *stream, *flags)
 
     def put(self, id, **numbers):
         self.node.db.put_item(TableName=self.name, Item=item(id, **numbers))
+
+    def update(self, id, **numbers):
+        """Sets these attributes, and removes those whose value is None. Keeps all others."""
+        names = {f"#{name}": name for name in numbers}
+        values = {f":{name}": {"N": str(number)} for name, number in numbers.items() if number is not None}
+        clauses = {
+            "SET": [f"#{name} = :{name}" for name, number in numbers.items() if number is not None],
+            "REMOVE": [f"#{name}" for name, number in numbers.items() if number is None],
+        }
+        self.node.db.update_item(
+            TableName=self.name,
+            Key=item(id),
+            UpdateExpression=" ".join(f"{verb} {', '.join(parts)}" for verb, parts in clauses.items() if parts),
+            ExpressionAttributeNames=names,
+            **({"ExpressionAttributeValues": values} if values else {}),
+        )
 
     def delete(self, id):
         self.node.db.delete_item(TableName=self.name, Key=item(id))
@@ -67,6 +85,17 @@ class Table:
     def numbers(self, name="n"):
         return {it["id"]["S"]: int(it[name]["N"]) for it in self.scan() if name in it}
 
+    def contents(self):
+        """The numbers of each item, by the item's id."""
+        return {
+            found["id"]["S"]: {name: int(value["N"]) for name, value in found.items() if name != "id"}
+            for found in self.scan()
+        }
+
+    def listed(self):
+        """The items that the last undo has listed, by their ids."""
+        return {listed["key"]["id"]: listed for listed in self.report["items"]}
+
     def start(self, *words):
         command = [PROGRAM, *map(str, words), "--endpoint", self.node.address, "--timeout", "30s", "--output", "json"]
         return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -78,9 +107,10 @@ class Table:
         assert output, errors
         self.report = json.loads(output)
         counts = {name: count for name, count in self.report["counts"].items() if count}
-        left = [name for name, count in counts.items() if name not in ("restored", "unchanged") for _ in range(count)]
+        left = [name for name, count in counts.items() if name not in UNDONE for _ in range(count)]
         assert (child.returncode, self.report["complete"]) == (int(bool(left) and "--yes" in flags), True), errors
-        assert sorted(it["outcome"] for it in self.report["items"] if it["outcome"] != "restored") == sorted(left)
+        assert sorted(it["outcome"] for it in self.report["items"] if it["outcome"] not in UNDONE) == sorted(left)
+        assert all("conflict" in it for it in self.report["items"] if it["outcome"] == "unchanged")
         return counts
 
     def tail(self, *flags):

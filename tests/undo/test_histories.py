@@ -1,4 +1,4 @@
-"""Random histories across splits, against a restore and a subscription."""
+"""Random histories across splits, against a restore, a subscription and a three-way merge."""
 
 import collections
 import concurrent.futures
@@ -8,7 +8,8 @@ import random
 import threading
 
 import pytest
-from conftest import mark, text_of
+from conftest import Table, mark, text_of
+from harness.holes import ArchivingNode, stamp_of
 from harness.nodes import until
 
 SEEDS = range(*map(int, os.environ.get("UNDO_SEEDS", "0..2").split("..")))
@@ -61,6 +62,116 @@ def test_an_undo_of_everything_equals_a_restore_and_can_be_undone(table, seed):
     assert table.undo(text_of(from_ms), "--to", undone, "--yes").keys() <= {"unchanged"}
     table.undo(undone, "--yes")
     assert table.scan() == latest
+
+
+class LaterWrites:
+    """Writes after the selected ones. Remembers which items they have changed, and which they have deleted."""
+
+    def __init__(self, table, chance):
+        self.contents = table.contents()
+        self.changed = set()
+        self.deleted = set()
+        for _ in range(2 * KEYS):
+            id = str(chance.randrange(KEYS))
+            old = self.contents.get(id)
+            if chance.random() < 0.05:
+                table.delete(id)
+                self.contents.pop(id, None)
+                self.deleted.add(id)
+            else:
+                # Most writes alter attributes that no selected change has.
+                [name] = chance.choices(["stock", "sold", "n", "x", "y"], [4, 4, 1, 1, 1])
+                number = chance.choice([0, 1] if old is None else [None, 0, 1])
+                table.update(id, **{name: number})
+                self.contents[id] = with_values(old or {}, {name: number})
+            if self.contents.get(id) != old:
+                self.changed.add(id)
+
+
+def with_values(item, values):
+    """A value of None removes its attribute."""
+    return {name: value for name, value in (item | values).items() if value is not None}
+
+
+def undone_item(id, before, after, later):
+    """The model of an undo by attribute. Returns how it treats the item, and the item that it leaves."""
+    current = later.contents.get(id)
+    if before in (after, current):
+        return "unchanged", current
+    if id not in later.changed:
+        return "whole", before
+    if before is None or after is None or id in later.deleted:
+        return "conflict", current
+    altered = [name for name in before | after if before.get(name) != after.get(name)]
+    if all(current.get(name) == before.get(name) for name in altered):
+        return "back already", current
+    if all(current.get(name) == after.get(name) for name in altered):
+        return "by attribute", with_values(current, {name: before.get(name) for name in altered})
+    return "conflict", current
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_undo_by_attribute_equals_a_three_way_merge(table, seed):
+    chance = random.Random(seed)
+    churn(table, chance, 2 * KEYS)
+    before, since = table.contents(), mark()
+    history(table, chance)
+    after, ended = table.contents(), mark()
+    later = LaterWrites(table, chance)
+    assert table.contents() == later.contents
+
+    ids = collections.defaultdict(set)
+    expected = {}
+    for id in map(str, range(KEYS)):
+        treatment, item = undone_item(id, before.get(id), after.get(id), later)
+        ids[treatment].add(id)
+        if item is not None:
+            expected[id] = item
+    assert ids["by attribute"], "this seed tests nothing"
+
+    # The model knows no groups of transactions.
+    flags = ["--to", ended, "--partial-transactions"]
+    table.undo(since, *flags)
+    resolvable = {id for id, listed in table.listed().items() if listed.get("conflict", {}).get("resolvable")}
+    assert resolvable == ids["by attribute"] | ids["back already"]
+    assert table.report["resolvableConflicts"] == len(resolvable)
+
+    counts = table.undo(since, *flags, "--by-attribute", "--yes")
+    assert table.contents() == expected
+    assert {id for id, listed in table.listed().items() if listed["outcome"] == "conflict"} == ids["conflict"]
+    assert counts["restored"] == len(ids["whole"] | ids["by attribute"])
+    assert table.report["byAttribute"] == len(ids["by attribute"])
+
+    assert "restored" not in table.undo(since, *flags, "--by-attribute", "--yes")
+    assert table.contents() == expected
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_undo_fails_while_the_archive_lacks_one_of_its_chunks(tmp_path, seed):
+    chance = random.Random(seed)
+    with ArchivingNode(tmp_path) as node:
+        table = Table(node, flags=["--retention", "30d"])
+        churn(table, chance, KEYS)
+        before, since = table.scan(), mark()
+        history(table, chance)
+        latest, records = table.scan(), table.tail("--from", since, "--to", "now")
+        # Each log's last chunk ends with its last record.
+        for last_ms in {record["shardId"]: record["createdMs"] for record in records}.values():
+            node.wait_until_archived(last_ms)
+        node.wait_until_offloaded(table.name)
+
+        first_ms = min(record["createdMs"] for record in records)
+        needed = [chunk for chunk in node.chunks() if stamp_of(chunk) >= first_ms]
+        # The chunk in which the range begins is found by its time, and all others by their indexes.
+        for chunk in needed[0], chance.choice(needed[1:]):
+            with node.without(chunk):
+                node.fails_at_hole("undo", table.name, "--from", since, "--partial-transactions", "--yes")
+                node.fails_at_hole("stream", "tail", table.name, "--from", since, "--to", "now")
+                assert table.scan() == latest
+
+        assert table.tail("--from", since, "--to", "now") == records
+        table.undo(since, "--partial-transactions", "--yes")
+        assert table.scan() == before
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -332,6 +332,7 @@ UNITS = [
         lambda _: [tools.python_with_client(), "-m", "pytest", "-q", TESTS / "backups" / "test_consumers.py"],
         ("tests/backups", "proto"),
     ),
+    *parts("backups", ["holes"], tags=(WAITS,)),
     *parts("backups", ["s3", "disaster"], [CONDA_VERSIONS], programs=("weed",)),
     *parts("templates", ["services", "apply"]),
     *parts("templates", ["owners"], tags=(WAITS,)),
@@ -343,7 +344,8 @@ UNITS = [
     *parts("triggers", ["health"], ["deploy/alerts.yaml"]),
     *parts("triggers", ["certificates"], programs=("openssl",)),
     *parts("triggers", ["webhooks", "memory"], tags=(WAITS,)),
-    *parts("undo", ["cases", "histories", "writers"]),
+    *parts("undo", ["cases", "attributes", "histories", "writers"]),
+    *parts("undo", ["clocks"], tags=(WAITS,), programs=("cc",)),
     *parts("history", ["ids", "recovery", "deposed_leader", "writers"]),
     Unit(
         "history/sinks",

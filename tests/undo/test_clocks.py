@@ -1,0 +1,132 @@
+"""After a node's clock was ahead, a time in the misdated span selects nothing: the commands refuse it."""
+
+import datetime
+import json
+import pathlib
+import re
+import subprocess
+
+import pytest
+from conftest import Table, mark
+from harness.served import Served
+
+AHEAD_SECONDS = 300
+GOOD = {"a": 5, "b": 5, "c": 5}
+BAD = json.dumps({"changed": ["n"], "dynamodb.NewImage.n.N": ["0"]})
+REFUSAL = "a clock was ahead"
+
+
+@pytest.fixture(scope="module")
+def library(tmp_path_factory):
+    path = tmp_path_factory.mktemp("clock") / "clock.so"
+    subprocess.run(["cc", "-shared", "-fPIC", pathlib.Path(__file__).with_name("clock.c"), "-o", path], check=True)
+    return path
+
+
+class ShiftedNode(Served):
+    def __init__(self, folder, library, offset_seconds=0):
+        super().__init__(folder)
+        self.variables = {"LD_PRELOAD": str(library), "CLOCK_OFFSET_SECONDS": str(offset_seconds)}
+
+    def restart_with_clock(self, offset_seconds):
+        self.variables["CLOCK_OFFSET_SECONDS"] = str(offset_seconds)
+        self.restart()
+
+
+def shifted(time, seconds):
+    return (datetime.datetime.fromisoformat(time) + datetime.timedelta(seconds=seconds)).isoformat()
+
+
+@pytest.fixture
+def node(tmp_path, library):
+    """A node that begins an hour in the past, so that its tables are older than any misdated span."""
+    with ShiftedNode(tmp_path / "node", library, -3600) as started:
+        yield started
+
+
+@pytest.fixture
+def table(node):
+    """The node's clock was ahead, and is right again. The items GOOD were written after that."""
+    table = Table(node)
+    table.put("old", n=5)
+    node.restart_with_clock(AHEAD_SECONDS)
+    # Enough keys to reach both partitions.
+    for id in range(10):
+        table.put(id)
+    node.restart_with_clock(0)
+    for id, number in GOOD.items():
+        table.put(id, n=number)
+    return table
+
+
+def deploy(table):
+    """Makes one bad write. Returns the time just before it."""
+    deployed = mark()
+    table.put("a", n=0)
+    return deployed
+
+
+def assert_is_refused(table, time):
+    node, before = table.node, table.scan()
+    earlier = shifted(time, -1800)
+    for words in [
+        ["undo", table.name, "--from", time, "--yes"],
+        ["undo", table.name, "--from", time, "--to", "now"],
+        ["undo", table.name, "--from", earlier, "--to", time, "--yes"],
+        ["stream", "tail", table.name, "--from", time, "--to", "now"],
+        ["stream", "tail", table.name, "--from", earlier, "--to", time],
+        ["item", "get", table.name, '{"id":"b"}', "--at", time],
+    ]:
+        assert REFUSAL in node.run(*words, code=2), words
+    assert table.scan() == before
+
+
+def test_a_time_in_the_span_is_refused_and_the_advice_works(table):
+    deployed = deploy(table)
+    assert_is_refused(table, deployed)
+
+    advice = table.node.run("undo", table.name, "--from", deployed, code=2)
+    begin = re.search(r"Begin at (\S+) or earlier", advice)[1]
+    assert all(flag in advice for flag in ("--until-idle", "--key", "--filter", "--writer"))
+    found = table.tail("--from", begin, "--until-idle", "--filter", BAD)
+    assert [record["keys"]["id"] for record in found] == ["a"]
+    versions = table.tail("--from", begin, "--until-idle", "--key", '{"id":"a"}')
+    assert [record["newImage"]["n"] for record in versions] == [5, 0]
+
+    # The plan prints a command with a fixed end, which must not be refused either.
+    assert table.undo(begin, "--filter", BAD) == {"restored": 1}
+    end = re.search(r"--to[= ]'?([^' ]+)", table.report["command"])[1]
+    assert table.undo(begin, "--to", end, "--filter", BAD, "--yes") == {"restored": 1}
+    assert table.numbers() == GOOD | {"old": 5}
+
+
+def test_the_span_is_known_after_a_split_and_after_the_real_time_has_passed_it(table):
+    table.node.run("table", "split", table.name)
+    deployed = deploy(table)
+    assert_is_refused(table, deployed)
+
+    # The log's time is no longer ahead of this clock, so only the stored span can tell.
+    table.node.restart_with_clock(2 * AHEAD_SECONDS)
+    assert_is_refused(table, deployed)
+    table.node.restart()
+    assert_is_refused(table, deployed)
+
+    table.put("b", n=0)
+    after_span = shifted(deployed, AHEAD_SECONDS + 60)
+    assert table.undo(after_span, "--yes") == {"restored": 1}
+    assert table.numbers() == GOOD | {"a": 0, "old": 5}
+
+
+def test_times_before_the_span_select_as_usual(table):
+    earlier = shifted(deploy(table), -1800)
+    assert table.node.json("item", "get", table.name, '{"id":"old"}', "--at", earlier) == {"id": "old", "n": 5}
+    assert [record["keys"]["id"] for record in table.tail("--to", earlier)] == ["old"]
+    assert REFUSAL in table.node.run("stream", "tail", table.name, "--to", "now", code=2)
+
+
+def test_by_log_time_selects_by_the_times_in_the_records(table):
+    deployed = deploy(table)
+    # Every change since the clock was ahead has a time in the future.
+    assert table.tail("--from", deployed, "--to", "now", "--by-log-time") == []
+    assert table.undo(deployed, "--key", '{"id":"b"}', "--by-log-time") == {"restored": 1}
+    assert (table.report["deleted"], "--by-log-time" in table.report["command"]) == (1, True)
