@@ -2,10 +2,9 @@
 
 import json
 import re
-import urllib.request
 from decimal import Decimal
 
-from conftest import Table, by_id
+from conftest import Table, by_id, metrics_at
 from harness.nodes import reserve_port, until
 from harness.served import Served, run
 
@@ -104,9 +103,7 @@ def test_verify_names_each_difference_and_the_metrics_count_the_copy(node, mirro
     address = f"127.0.0.1:{reserve_port()}"
     sink = start([node], table, "--to", mirror.url, "--metrics", address)
     sink.reaches("FOLLOWING")
-    with urllib.request.urlopen(f"http://{address}/metrics") as answer:
-        metrics = answer.read().decode()
-    assert f'watertable_sink_copied_items_total{{table="{table}"}} 3' in metrics
+    assert f'watertable_sink_copied_items_total{{table="{table}"}} 3' in metrics_at(address)
     changes = {"different": {"id": "different", "n": 1}, "extra": {"id": "extra"}, "missing": None}
     for id, item in changes.items():
         mirror.set(table, id, item)

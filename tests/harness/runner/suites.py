@@ -9,6 +9,7 @@ import json
 import pathlib
 from collections.abc import Callable
 
+from harness.load.programs import build_release
 from harness.nodes import ROOT
 from harness.runner import tools
 from harness.runner.tools import TESTS
@@ -237,14 +238,30 @@ def sinks():
         prepare = pytest(f"sinks/test_{name}.py", "-k", "not opensearch")
         return Unit(f"sinks/{name}", prepare, ("tests/sinks",), tags=(WAITS,), programs=programs)
 
+    def with_old_program(prepare):
+        return with_variables(prepare, lambda _: {"WATERTABLE_OLD_PROGRAM": build_release("0.4").path})
+
     return [
+        part("connections", "postgres", "openssl"),
+        part("copies", "postgres"),
         part("faults", "postgres", "nats-server"),
         part("mirrors", "postgres"),
+        part("monitoring", "postgres"),
         part("nats", "nats-server"),
         part("postgres", "postgres"),
+        part("progress", "postgres", "nats-server"),
+        part("refusals", "postgres", "nats-server"),
+        part("shapes", "postgres", "nats-server"),
+        Unit(
+            "sinks/upgrade",
+            with_old_program(pytest("sinks/test_upgrade.py", "-k", "not opensearch")),
+            ("tests/sinks",),
+            tags=(EXTRA,),
+            programs=("postgres", "nats-server"),
+        ),
         Unit(
             "sinks/opensearch",
-            pytest("sinks", "-k", "opensearch"),
+            with_old_program(pytest("sinks", "-k", "opensearch")),
             ("tests/sinks", CONDA_VERSIONS),
             tags=(EXTRA,),
             programs=("opensearch",),

@@ -1,0 +1,165 @@
+"""Options that fit ordinary items to a destination: other names, omissions, NULs, times and numbers."""
+
+import datetime
+import uuid
+from decimal import Decimal
+
+import pytest
+from conftest import Table, by_id, metrics_at, plain, stop
+from harness.nodes import reserve_port
+from harness.served import new_name
+
+NOON = datetime.datetime(2026, 1, 31, 12, tzinfo=datetime.UTC)
+
+
+def sink_as(name, table, destination, *flags, code=0):
+    return table.node.run("sink", f"{table}={name}", "--to", destination.url, "--until-idle", *flags, code=code)
+
+
+def test_tables_and_attributes_are_renamed_or_left_out(node, destination):
+    table, name = Table(node, {"id": "copied", "_version": 1, "email": "x"}, name=new_name().ljust(70, "x")), new_name()
+    flags = ["--rename", "_version=version", "--omit", "email", *plain(destination)]
+    sink_as(name, table, destination, *flags)
+    table.put({"id": "changed", "_version": 2, "email": "x", "nested": {"email": "stays"}})
+    sink_as(name, table, destination, *flags)
+    expected = [{"id": "changed", "version": 2, "nested": {"email": "stays"}}, {"id": "copied", "version": 1}]
+    assert by_id(destination.items(name)) == expected
+    said = table.sink(destination, *plain(destination), code=2)
+    assert f"{table}={name} --omit 'email' --rename '_version=version'" in said
+
+
+def test_verify_and_a_new_copy_go_by_the_new_names(node, mirror):
+    table, name = Table(node, {"xmin": "a", "email": "x"}, keys=[("xmin", "S")]), new_name()
+    flags = ["--rename", "xmin=id"]
+    sink_as(name, table, mirror, *flags)
+    table.verify(mirror)
+    mirror.set(name, "extra", {"id": "extra"})
+    assert "extra" in table.verify(mirror, code=1)
+    sink_as(name, table, mirror, *flags, "--omit", "email", "--copy-again")
+    assert mirror.items(name) == [{"id": "a"}]
+    table.verify(mirror)
+    table.delete(xmin="a")
+    sink_as(name, table, mirror, *flags, "--omit", "email")
+    assert mirror.items(name) == []
+
+
+def test_another_name_gets_another_mirror_and_the_former_one_stays(node, mirror):
+    table, name = Table(node, {"id": "a"}), new_name()
+    table.sink(mirror)
+    table.put({"id": "b"})
+    sink_as(name, table, mirror, "--copy-again")
+    assert (mirror.items(table), by_id(mirror.items(name))) == ([{"id": "a"}], table.items())
+    assert "has made" in sink_as(name, Table(node), mirror, code=1)
+    assert by_id(mirror.items(name)) == table.items()
+
+
+def test_an_omitted_attribute_is_in_no_message_and_no_failure(node, nats):
+    table = Table(node)
+    node.run("stream", "disable", table)
+    node.run("stream", "enable", table, "--view", "NEW_AND_OLD_IMAGES")
+    flags = ["--omit", "email", "--rename", "id=key", *table.on_failure]
+    table.sink(nats, *flags)
+    table.put({"id": "a", "email": "private"}, {"id": "a", "email": "private", "n": 1})
+    table.put({"id": "large", "email": "private", "text": "\1" * 300_000})
+    table.sink(nats, *flags)
+    change = nats.messages(table)[1]["dynamodb"]
+    key = {"key": {"S": "a"}}
+    assert (change["Keys"], change["OldImage"], change["NewImage"]) == (key, key, key | {"n": {"N": "1"}})
+    assert table.failed_ids() == ["large"]
+    assert "private" not in str(node.db.scan(TableName=f"{table}-failures")["Items"])
+
+
+@pytest.mark.parametrize(
+    ("flags", "words"),
+    [
+        (["--omit", "id"], "is a key"),
+        (["--rename", "n=id"], "would replace the key"),
+        (["--rename", "a=c", "--rename", "b=c"], "the same name"),
+        (["--rename", "a=b", "--omit", "a"], "both renamed and left out"),
+        (["--rename", "id=xmin"], "reserves"),
+        (["--from", "latest"], "only for NATS"),
+    ],
+)
+def test_options_that_cannot_work_are_refused(node, postgres, flags, words):
+    table = Table(node)
+    assert words in table.sink(postgres, *flags, code=2)
+    assert postgres.sql(f"SELECT to_regclass('{table}')") == [(None,)]
+
+
+def test_a_sink_that_a_nul_has_stopped_goes_on_with_a_replacement(node, postgres):
+    table, flags = Table(node, {"id": "a"}), ["--column", "note:text"]
+    table.sink(postgres, *flags)
+    table.put({"id": "a", "note": "x\0y", "map": {"\0": ["\0\0", "\\u0000", "\\\0"]}})
+    assert "refuses the item" in table.sink(postgres, *flags, code=1)
+    assert " 0 items copied" in table.sink(postgres, *flags, "--replace-nul", "?")
+    assert postgres.items(table) == [{"id": "a", "note": "x?y", "map": {"?": ["??", "\\u0000", "\\?"]}}]
+    assert postgres.sql(f"SELECT note FROM {table}") == [("x?y",)]
+    table.verify(postgres)
+    assert "other options" in table.sink(postgres, *flags, "--replace-nul", "", code=2)
+    table.sink(postgres, *flags, "--replace-nul", "", "--copy-again")
+    assert postgres.sql(f"SELECT note FROM {table}") == [("xy",)]
+
+
+def test_a_value_that_does_not_fit_its_column_becomes_null_and_is_counted(node, postgres, start):
+    # For each type: a value that fits, what the column then has, and a value that does not fit.
+    cases = {
+        "integer": (7, 7, Decimal("1.5")),
+        "bigint": (2**40, 2**40, 2**70),
+        "numeric": (Decimal("0.1"), Decimal("0.1"), {"a": 1}),
+        "double precision": (Decimal("0.5"), 0.5, "many"),
+        "boolean": (True, True, "perhaps"),
+        "timestamptz": (NOON.isoformat(), NOON, "now"),
+        "date": ("2026-01-31", NOON.date(), "2026-02-31"),
+        "uuid": (str(uuid.UUID(int=1)), uuid.UUID(int=1), "1"),
+        "bytea": (b"\0", b"\0", "not base64"),
+    }
+    fitting, lifted, unfit = ({kind: case[at] for kind, case in cases.items()} for at in range(3))
+    table = Table(node, {"id": "fit"} | fitting, {"id": "unfit"} | unfit, {"id": "without", "integer": None})
+    address = f"127.0.0.1:{reserve_port()}"
+    flags = [*(f"--column={kind}:{kind}" for kind in cases), "--null-on-mismatch"]
+    sink = start([node], table, "--to", postgres.url, *flags, "--metrics", address)
+    sink.reaches("FOLLOWING")
+    assert f'watertable_sink_nulled_total{{table="{table}"}} {len(cases)}\n' in metrics_at(address)
+    stop(sink)
+    rows = [row[1:-1] for row in postgres.sql(f"SELECT * FROM {table} ORDER BY id")]
+    assert rows == [tuple(lifted.values()), (None,) * len(cases), (None,) * len(cases)]
+    assert by_id(postgres.items(table))[1] == {"id": "unfit"} | unfit
+    table.verify(postgres)
+
+    table.put({"id": "fit", "integer": "many"})
+    assert "1 value did not fit" in table.sink(postgres, *flags)
+    assert postgres.sql(f"SELECT integer FROM {table} WHERE id = 'fit'") == [(None,)]
+
+
+def test_times_may_be_milliseconds(node, postgres):
+    later = NOON + datetime.timedelta(milliseconds=123)
+    seconds, milliseconds = int(NOON.timestamp()), int(NOON.timestamp()) * 1000 + 123
+    table = Table(node, {"id": "a", "at": seconds, "day": seconds, "early": 1500})
+    table.put({"id": "b", "at": milliseconds, "day": milliseconds, "early": -1500})
+    table.sink(postgres, "--column=at:timestamptz", "--column=day:date", "--column=early:timestamptz_ms")
+    early = [datetime.datetime.fromtimestamp(seconds, datetime.UTC) for seconds in (1.5, -1.5)]
+    rows = postgres.sql(f"SELECT at, day, early FROM {table} ORDER BY id")
+    assert rows == [(NOON, NOON.date(), early[0]), (later, NOON.date(), early[1])]
+    table.verify(postgres)
+
+
+def test_in_opensearch_the_first_value_does_not_decide_the_type_of_a_field(node, opensearch):
+    table = Table(node, {"id": "a", "total": Decimal("30.00"), "note": "2026-01-31"})
+    table.sink(opensearch)
+    table.put({"id": "b", "total": Decimal("12.5"), "note": "no date"}, {"id": "c", "total": Decimal("0.99")})
+    table.sink(opensearch)
+    search = {"query": {"range": {"total": {"gt": 0}}}, "aggs": {"sum": {"sum": {"field": "total"}}}}
+    found = opensearch.call("POST", f"{table}/_search", search)
+    assert (found["hits"]["total"]["value"], round(found["aggregations"]["sum"]["value"], 6)) == (3, Decimal("43.49"))
+
+
+def test_in_opensearch_a_template_goes_before_the_default_types(node, opensearch):
+    table = Table(node, {"id": "a", "stock": 1, "count_sold": 1, "total": 1})
+    counts = {"counts": {"match": "count_*", "mapping": {"type": "integer"}}}
+    mappings = {"properties": {"stock": {"type": "long"}}, "dynamic_templates": [counts]}
+    opensearch.call(
+        "PUT", f"_index_template/{table}", {"index_patterns": [table.name], "template": {"mappings": mappings}}
+    )
+    table.sink(opensearch)
+    fields = opensearch.call("GET", f"{table}/_mapping")[table.name]["mappings"]["properties"]
+    assert [fields[name]["type"] for name in ("stock", "count_sold", "total")] == ["long", "integer", "double"]
