@@ -13,6 +13,8 @@ from service import Function, now
 
 USERS = ["ann", "bob"]
 VERSIONS = range(3)
+# The exit code that says that nothing has happened.
+UNAVAILABLE = 3
 # The first version that each kind of hole removes.
 HOLES = {"first": 0, "middle": 1, "last": 2, "listing": 0}
 
@@ -71,7 +73,8 @@ def test_an_undo_a_search_and_an_earlier_version_fail_until_the_hole_is_closed(i
     with incident.hole():
         # One range begins at the hole. Another one begins before the hole, if there is a record there.
         for start in {0, lost}:
-            node.fails_at_hole("undo", "users", "--from", incident.before[start], "--yes")
+            undo = node.fails_at_hole("undo", "users", "--from", incident.before[start], "--yes")
+            assert (undo.returncode, "may have" in undo.stderr) == (UNAVAILABLE, False), undo
             node.fails_at_hole(*search, incident.before[start])
         node.fails_at_hole(*get)
         assert node.scan("users", ConsistentRead=True) == latest
@@ -96,7 +99,7 @@ def test_a_reader_fails_at_the_hole_and_gets_every_record_afterwards(incident, c
     with incident.hole():
         assert node.fails_at_hole(*read, incident.before[incident.lost]).stdout == ""
         done = node.attempt(*read, "trim-horizon", timeout="10s")
-        assert (done.returncode != 0, MISSING in done.stderr) == (True, True), done
+        assert (done.returncode, MISSING in done.stderr) == (UNAVAILABLE, True), done
         # The error may overtake records from before the hole.
         first = printed(done.stdout)
         assert first == between(0, incident.lost)[: len(first)]

@@ -7,7 +7,7 @@ from harness.nodes import until
 from harness.served import QUICK, Served
 
 # Every error about a hole has these words.
-MISSING = "these records are in the archive"
+MISSING = "in the archive, and the object"
 
 
 def stamp_of(chunk):

@@ -259,7 +259,7 @@ def test_putting_back_attributes_needs_the_right_to_update(tmp_path):
         assert table.undo(since, *flags, *key_for("UpdateItem")) == {"restored": 1}
 
 
-@pytest.mark.parametrize("is_sold_before", [True], ids=["sold_before"])
+@pytest.mark.parametrize("is_sold_before", [True, False], ids=["sold_before", "first_sold_meanwhile"])
 def test_writes_that_race_with_the_undo_are_kept(table, nodes, tmp_path, is_sold_before):
     count = 3000
     table.load(tmp_path, count, price=12)

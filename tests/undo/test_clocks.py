@@ -49,14 +49,20 @@ def table(node):
     """The node's clock was ahead, and is right again. The items GOOD were written after that."""
     table = Table(node)
     table.put("old", n=5)
+    # Both partitions have a later change with a correct time, so this time is certainly before the span.
+    table.before_span = shifted(mark(), -3600)
+    write_to_both_partitions(table, run=1)
     node.restart_with_clock(AHEAD_SECONDS)
-    # Enough keys to reach both partitions.
-    for id in range(10):
-        table.put(id)
+    write_to_both_partitions(table, run=2)
     node.restart_with_clock(0)
     for id, number in GOOD.items():
         table.put(id, n=number)
     return table
+
+
+def write_to_both_partitions(table, **numbers):
+    for id in range(20):
+        table.put(id, **numbers)
 
 
 def deploy(table):
@@ -68,7 +74,7 @@ def deploy(table):
 
 def assert_is_refused(table, time):
     node, before = table.node, table.scan()
-    earlier = shifted(time, -1800)
+    earlier = shifted(time, -7200)
     for words in [
         ["undo", table.name, "--from", time, "--yes"],
         ["undo", table.name, "--from", time, "--to", "now"],
@@ -117,8 +123,11 @@ def test_the_span_is_known_after_a_split_and_after_the_real_time_has_passed_it(t
     assert table.numbers() == GOOD | {"a": 0, "old": 5}
 
 
-def test_times_before_the_span_select_as_usual(table):
-    earlier = shifted(deploy(table), -1800)
+@pytest.mark.parametrize("splits", [False, True])
+def test_times_before_the_span_select_as_usual(table, splits):
+    if splits:
+        table.node.run("table", "split", table.name)
+    earlier = table.before_span
     assert table.node.json("item", "get", table.name, '{"id":"old"}', "--at", earlier) == {"id": "old", "n": 5}
     assert [record["keys"]["id"] for record in table.tail("--to", earlier)] == ["old"]
     assert REFUSAL in table.node.run("stream", "tail", table.name, "--to", "now", code=2)
@@ -130,3 +139,15 @@ def test_by_log_time_selects_by_the_times_in_the_records(table):
     assert table.tail("--from", deployed, "--to", "now", "--by-log-time") == []
     assert table.undo(deployed, "--key", '{"id":"b"}', "--by-log-time") == {"restored": 1}
     assert (table.report["deleted"], "--by-log-time" in table.report["command"]) == (1, True)
+
+
+def test_a_time_at_which_the_clock_was_still_ahead_is_refused(node):
+    """The real time is two minutes in the past when the clock jumps ahead. The clock is corrected in the present."""
+    table = Table(node)
+    node.restart_with_clock(AHEAD_SECONDS - 120)
+    table.put("b", n=5)
+    deployed = shifted(mark(), -60)
+    node.restart_with_clock(AHEAD_SECONDS - 30)
+    table.put("b", n=0)
+    node.restart_with_clock(0)
+    assert_is_refused(table, deployed)
