@@ -158,5 +158,8 @@ def test_recover_continues_after_the_whole_log_of_a_new_table_is_lost(tmp_path):
 def test_a_node_that_refuses_a_damaged_log_says_what_to_do(tmp_path):
     node = stopped_node(tmp_path)
     # Later writes follow this one, so it cannot be the torn end of the log.
-    flip_bit(*find_in_log(node, WRITTEN[10]))
+    segment, offset = find_in_log(node, WRITTEN[10])
+    # A node starts on one wrong byte.
+    flip_bit(segment, offset)
+    flip_bit(segment, offset + 100)
     assert "join the cluster as a new node" in refusal(node)

@@ -311,7 +311,7 @@ impl Log {
             survey: Mutex::default(),
             compacted: Mutex::default(),
             leftovers: Leftovers::default(),
-            damage: Damage::default(),
+            damage: Damage::suspecting(&recovered.damaged),
             witness,
             ending: Mutex::default(),
             cells: RwLock::new(cells),

@@ -69,6 +69,7 @@
 
 mod commit;
 mod compact;
+mod correction;
 mod erase;
 mod error;
 mod files;

@@ -328,7 +328,7 @@ fn a_flipped_bit_in_a_sealed_segment_is_found_and_named() {
 }
 
 #[test]
-fn a_flipped_bit_before_later_writes_is_damage_and_not_a_torn_tail() {
+fn flipped_bits_before_later_writes_are_damage_and_not_a_torn_tail() {
     let disk = MemoryFiles::new();
     let log = opened(&disk);
     append(&log, G, 1, 0..5).expect("appended");
@@ -336,6 +336,8 @@ fn a_flipped_bit_before_later_writes_is_damage_and_not_a_torn_tail() {
     drop(log);
     let path = segments(&disk, "plain").remove(0);
     disk.flip(&path, 64 + 100).expect("it flips");
+    assert_eq!(opened(&disk).suspect_segments().len(), 1, "one wrong byte can be repaired");
+    disk.flip(&path, 64 + 200).expect("it flips");
     let error = open(&disk).expect_err("it is damaged");
     let Error::Corrupt { file, offset, group, .. } = &error else { panic!("it is damaged: {error}") };
     assert_eq!((file, *offset, *group), (&path, 64, Some(G)));

@@ -41,6 +41,8 @@ pub(super) struct Recovered {
     pub live: BTreeMap<u64, Live>,
     /// The sequences of the segments that may hold leftovers.
     pub suspects: Vec<u64>,
+    /// The sequences of the segments in which the scan has met damage.
+    pub damaged: Vec<u64>,
     /// For each lane, the sequence of its last segment and the end of that segment's frames; zeros if it has none.
     pub ends: [(u64, u64); 2],
     /// The trims and truncations of a damaged last write that `groups` already reflect. They must be written again.
@@ -113,8 +115,9 @@ pub(super) fn recover(
     let number = lanes.iter().flat_map(numbers).max().unwrap_or(0);
     let sequence = live.last_key_value().map_or(1, |(sequence, _)| sequence + 1);
     let suspects = lanes.iter().flat_map(|lane| suspects(lane, &groups)).collect();
+    let damaged = lanes.iter().filter_map(damaged_segment).collect();
     let actives = lanes.map(|lane| active(lane, &groups));
-    Ok(Recovered { groups, actives, live, suspects, ends, redone, number, life, sequence })
+    Ok(Recovered { groups, actives, live, suspects, damaged, ends, redone, number, life, sequence })
 }
 
 /// A write that is lost may have trimmed, truncated or removed a group, and the entries that it freed may be gone by now. This
@@ -147,6 +150,12 @@ fn suspects(lane: &LaneFound, groups: &BTreeMap<GroupId, Durable>) -> Vec<u64> {
         sequences.pop();
     }
     sequences
+}
+
+/// The sequence of a lane's last segment, if its scan has met damage.
+fn damaged_segment(lane: &LaneFound) -> Option<u64> {
+    let last = lane.segments.last()?;
+    lane.scan.as_ref()?.is_damaged.then_some(last.segment.sequence)
 }
 
 fn lost(dir: &Path, group: GroupId, index: u64) -> Error {

@@ -132,6 +132,12 @@ pub(super) struct Damage {
 }
 
 impl Damage {
+    /// The segments with these sequences are suspect from the start.
+    pub(crate) fn suspecting(sequences: &[u64]) -> Self {
+        let segments = sequences.iter().map(|sequence| (*sequence, None)).collect();
+        Self { segments: Mutex::new(segments), ..Self::default() }
+    }
+
     /// Makes a segment suspect, if the error is that of a read of it.
     pub(crate) fn note(&self, error: &Error) {
         let (Error::Corrupt { file, .. } | Error::Io { doing: "read", file, .. }) = error else { return };

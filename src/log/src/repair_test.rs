@@ -9,6 +9,7 @@ use super::{
     Erasure, Files, Lane, Log, MemoryFiles, Options, Patches,
     crash_test::{encryption, small},
     log_test::{G, append, ask, indexes, opened, segments},
+    segment::HEADER_BYTES,
 };
 
 const COUNT: u64 = 60;
@@ -78,6 +79,33 @@ fn after_any_flipped_bit_is_mended_the_log_reads_and_opens_as_before() {
         }
     }
     assert!(mended > 100, "{mended}");
+}
+
+#[test]
+fn a_log_opens_on_a_flipped_bit_in_any_frame_of_its_last_segment_and_is_mended() {
+    const WRITES: u64 = 3;
+    for options in [small(), Options { encryption: Some(encryption(1)), ..small() }] {
+        let options = Options { tail_bytes_max: 0, ..options };
+        for offset in (HEADER_BYTES..HEADER_BYTES + 300).step_by(3) {
+            let disk = MemoryFiles::new();
+            let open = || Log::open(Arc::new(disk.clone()), "/log", options.clone()).unwrap();
+            let log = open();
+            for index in 0..WRITES {
+                append(&log, G, 1, index..index + 1).unwrap();
+            }
+            let before = log.read(G, 0, u64::MAX, usize::MAX).unwrap();
+            log.close();
+            disk.flip(&segments(&disk, "plain")[0], offset).unwrap();
+
+            let log = open();
+            let is_suspect = !log.suspect_segments().is_empty();
+            // A bit in the padding between two frames is no damage.
+            assert_eq!(mend_all(&log), is_suspect, "at {offset}");
+            assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "at {offset}");
+            log.close();
+            assert!(open().suspect_segments().is_empty(), "at {offset}");
+        }
+    }
 }
 
 #[test]

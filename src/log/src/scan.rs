@@ -4,6 +4,7 @@ use bytes::Bytes;
 use watertable_core::model::id::GroupId;
 
 use super::{
+    correction::correct_one_byte,
     erase::is_zeros,
     error::Error,
     frame::{self, FRAME_ALIGN, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
@@ -28,25 +29,38 @@ pub(super) struct Scan {
     pub life: u32,
     /// Whether anything but zeros follows the last frame.
     pub has_stale_tail: bool,
+    /// Whether a frame has a wrong byte on the disk. The segment must then be repaired.
+    pub is_damaged: bool,
 }
 
 /// Reads every frame of a segment. If it is sealed, they must reach up to `sealed_end`. If not, they end at the first
-/// bad frame; an intact frame of a later write behind that one means damage (`Corrupt`).
+/// bad frame; an intact frame of a later write behind that one means damage. Damage is an error (`Corrupt`), unless it is
+/// one wrong byte in a frame.
 pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) -> Result<Scan, Error> {
     let start = header.frames_start();
     let length = segment.file.length().map_err(Error::io("measure", &segment.path))?;
     let end = sealed_end.unwrap_or(segment.capacity).min(length);
-    let bytes = segment.read(start, end.saturating_sub(start) as usize)?;
-    let mut scan = Scan { frames: Vec::new(), end: start, life: header.life, has_stale_tail: false };
+    let mut bytes = segment.read(start, end.saturating_sub(start) as usize)?;
+    let mut scan =
+        Scan { frames: Vec::new(), end: start, life: header.life, has_stale_tail: false, is_damaged: false };
     let mut next_number = header.number;
     loop {
         let at = (scan.end - start) as usize;
-        let Some((head, length)) = bytes.get(at..).and_then(|rest| frame::decode(rest, segment.seed)) else {
-            break;
+        let decoded = bytes.get(at..).and_then(|rest| frame::decode(rest, segment.seed));
+        let Some((head, length)) = decoded.filter(|(head, _)| goes_on(head, &scan, next_number, start))
+        else {
+            let Err(damage) = check_end(segment, &bytes, &scan, next_number, start, sealed_end) else {
+                break;
+            };
+            let is_corrected = decoded.is_none()
+                && bytes.get_mut(at..).is_some_and(|rest| correct_one_byte(rest, segment.seed));
+            if !is_corrected {
+                return Err(damage);
+            }
+            tracing::warn!(file = ?segment, offset = scan.end, "a frame of the log has a wrong byte");
+            scan.is_damaged = true;
+            continue;
         };
-        if !goes_on(&head, &scan, next_number, start) {
-            break;
-        }
         next_number = head.number + 1;
         scan.life = head.life;
         let payload =
@@ -59,22 +73,33 @@ pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) 
         });
         scan.end = align(scan.end + length as u64);
     }
-    match sealed_end {
-        Some(sealed_end) if scan.end != sealed_end => {
-            let group = group_at(&bytes, (scan.end - start) as usize);
-            return Err(segment.corrupt(scan.end, group, "a frame of a sealed segment is damaged"));
-        }
-        Some(_) => {}
-        None => {
-            check_torn(segment, &bytes, &scan, next_number, start)?;
-            let next = bytes.get((scan.end - start) as usize..).and_then(frame::peek);
-            if let Some((_, bytes, _)) = next.filter(|(head, ..)| goes_on(head, &scan, next_number, start)) {
-                tracing::warn!(file = ?segment, offset = scan.end, bytes, "the log ends with an incomplete frame, which is dropped");
-            }
-        }
+    let next = bytes.get((scan.end - start) as usize..).and_then(frame::peek);
+    let incomplete =
+        next.filter(|(head, ..)| sealed_end.is_none() && goes_on(head, &scan, next_number, start));
+    if let Some((_, bytes, _)) = incomplete {
+        tracing::warn!(file = ?segment, offset = scan.end, bytes, "the log ends with an incomplete frame, which is dropped");
     }
     scan.has_stale_tail = !is_zeros(bytes.get((scan.end - start) as usize..).unwrap_or_default());
     Ok(scan)
+}
+
+/// Errors: the frames cannot end where the scan has met a bad one.
+fn check_end(
+    segment: &Segment,
+    bytes: &[u8],
+    scan: &Scan,
+    next_number: u64,
+    start: u64,
+    sealed_end: Option<u64>,
+) -> Result<(), Error> {
+    match sealed_end {
+        None => check_torn(segment, bytes, scan, next_number, start),
+        Some(sealed_end) if scan.end == sealed_end => Ok(()),
+        Some(_) => {
+            let group = group_at(bytes, (scan.end - start) as usize);
+            Err(segment.corrupt(scan.end, group, "a frame of a sealed segment is damaged"))
+        }
+    }
 }
 
 /// Whether an intact frame is the next one, not a leftover of an earlier life.
