@@ -3,7 +3,9 @@
 //! | first byte | rest of the key      | value                                                        |
 //! |------------|----------------------|--------------------------------------------------------------|
 //! | `h`        | nothing              | the ranges of the holes, as for `x`. Since format 17         |
+//! | `h`        | `~`                  | a separator, see below                                       |
 //! | `i`        | item key             | stored item                                                  |
+//! | `j`        | nothing              | a separator                                                  |
 //! | `s`        | group id, u64 BE     | the group's state                                            |
 //! | `x`        | group id, u64 BE     | ranges being emptied, see below                              |
 //! | `z`        | nothing              | bytes of removed items that may still take space, u64 BE     |
@@ -12,6 +14,9 @@
 //! import or a removal to its end. If a store has one when it is opened, its ranges are emptied. Each of them is the
 //! length of `from` (u32 BE), `from`, and one of: `0`: no upper end; `1` and `to`, which ends the value; `2`, the length
 //! of `to` (u32 BE) and `to`.
+//!
+//! A store does not open without its holes, states and marks. So a damaged block of items must not cost those, too. A *separator* is
+//! an entry as large as a block, which makes the engine begin a new block after it. Nothing reads a separator.
 
 use std::ops::Bound;
 
@@ -28,10 +33,25 @@ pub(super) const GARBAGE: &[u8] = b"z";
 /// The stored key of the holes.
 pub(super) const HOLES: &[u8] = b"h";
 
+const SEPARATOR_BEFORE_ITEMS: &[u8] = b"h~";
+const SEPARATOR_AFTER_ITEMS: &[u8] = b"j";
+/// With its key, this fills a block of 4 KiB. A larger value would go to a blob file of fjall.
+static SEPARATOR_VALUE: [u8; 4095] = [0; 4095];
+
 const NO_END: u8 = 0;
 /// Written by versions with one range for each group.
 const LAST_END: u8 = 1;
 const END: u8 = 2;
+
+/// The entry that keeps the holes out of the first block of items.
+pub(super) fn separator_before_items() -> (Bytes, Option<Bytes>) {
+    (Bytes::from_static(SEPARATOR_BEFORE_ITEMS), Some(Bytes::from_static(&SEPARATOR_VALUE)))
+}
+
+/// The entry that keeps states and marks out of the last block of items.
+pub(super) fn separator_after_items() -> (Bytes, Option<Bytes>) {
+    (Bytes::from_static(SEPARATOR_AFTER_ITEMS), Some(Bytes::from_static(&SEPARATOR_VALUE)))
+}
 
 /// The stored key of an item.
 pub(super) fn item(key: &[u8]) -> Bytes {
@@ -194,6 +214,8 @@ mod tests {
             prop_assert!(all_states().contains(&state(GroupId(group))));
             prop_assert!(!all_states().contains(&item(&a)) && !all_states().contains(&emptying(GroupId(group))));
             prop_assert!(all_emptying().contains(&emptying(GroupId(group))));
+            prop_assert!(HOLES < SEPARATOR_BEFORE_ITEMS && SEPARATOR_BEFORE_ITEMS < &item(&a)[..]);
+            prop_assert!(!items.contains(&separator_after_items().0) && SEPARATOR_AFTER_ITEMS < &state(GroupId(group))[..]);
             prop_assert!(parse_item(&state(GroupId(group))).is_none());
             prop_assert_eq!(parse_group(&item(&a)), None);
         }

@@ -23,6 +23,7 @@ use super::{
     batch::{Bounds, SCALE, Writes},
     directory::DirectoryLock,
     disk::{Disk, DiskView, Layer, Size, VisitKey, VisitSize, is_empty},
+    keys,
     recent::{Recent, Runs},
 };
 
@@ -412,6 +413,10 @@ impl<T: Tables> Shared<T> {
     fn begin_round(&self) -> Runs {
         let runs = {
             let mut recent = self.recent_mut();
+            // A round may become a file of its own, so each needs the separator.
+            if recent.waiting_bytes() > 0 {
+                recent.add(Writes::from([keys::separator_after_items()]));
+            }
             let runs = recent.leave();
             let mut progress = self.progress();
             progress.begun += 1;

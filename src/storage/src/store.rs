@@ -185,7 +185,7 @@ impl Store {
         // The ranges are emptied, so nothing is missing from them any more.
         let holes = hidden.holes().without(&ranges);
         if holes != *hidden.holes() {
-            writes.extend([holes_write(&holes)]);
+            writes.extend(holes_writes(&holes));
             hidden.set_holes(holes);
         }
         hidden.insert(group, ranges);
@@ -280,9 +280,10 @@ impl Store {
     }
 }
 
-fn holes_write(holes: &Holes) -> (Bytes, Option<Bytes>) {
+fn holes_writes(holes: &Holes) -> Writes {
     let ranges = holes.ranges();
-    (Bytes::from_static(keys::HOLES), (!ranges.is_empty()).then(|| keys::encode_ranges(ranges)))
+    let value = (!ranges.is_empty()).then(|| keys::encode_ranges(ranges));
+    Writes::from([(Bytes::from_static(keys::HOLES), value), keys::separator_before_items()])
 }
 
 fn in_hole() -> Error {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use watertable_core::{model::id::GroupId, partition::Span};
 
 use super::{
-    Store, StoreView, holes_write,
+    Store, StoreView, holes_writes,
     probe::{WholeEngine, end_of_damage},
     readable,
     salvage::Salvage,
@@ -39,7 +39,7 @@ impl Store {
         let mut hidden = self.hide();
         let holes = change(hidden.holes());
         if holes != *hidden.holes() {
-            self.disk.write_at_once(Writes::from([holes_write(&holes)]))?;
+            self.disk.write_at_once(holes_writes(&holes))?;
             hidden.set_holes(holes);
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Repair for Store {
 
     fn end_holes(&self) -> Result<(), Error> {
         self.ignore_holes();
-        self.disk.write_at_once(Writes::from([holes_write(&Holes::default())]))
+        self.disk.write_at_once(holes_writes(&Holes::default()))
     }
 
     fn begin_refill(&self, range: &Span) -> bool {
@@ -214,7 +214,7 @@ impl Repair for Store {
         }
         let is_complete = deleted < DELETED_KEYS_MAX;
         let holes = if is_complete { hidden.holes().without(&[refilled]) } else { hidden.holes().clone() };
-        writes.extend([holes_write(&holes)]);
+        writes.extend(holes_writes(&holes));
         paused.write(writes)?;
         hidden.set_holes(holes);
         drop((paused, hidden));

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use watertable_core::model::id::GroupId;
 
 use super::{
-    Store, holes_write,
+    Store, holes_writes,
     probe::{WholeEngine, end_of_damage},
 };
 use crate::{
@@ -175,7 +175,7 @@ impl Salvage {
             return Err(Error::Io { doing: "switch to new files", source });
         }
         let holes = hidden.holes().with(&self.holes);
-        self.successor.write_at_once(Writes::from([holes_write(&holes)]))?;
+        self.successor.write_at_once(holes_writes(&holes))?;
         self.successor.flush()?;
         if let Err(error) = successors.adopt() {
             // Both engines hold every write so far, but only one will get the next ones.
