@@ -104,6 +104,8 @@ def test_the_last_node_with_items_keeps_them_and_passes_on_the_intact_tables(tmp
         for node in nodes:
             node.start()
         last.wait(lambda: ("no other replica has sent the missing items" if has_room else HAS_NO_ROOM) in last.log())
+        if not has_room:
+            last.wait(lambda: "more of free disk space" in last.attempt("cluster", "status").stdout)
         assert last.scan("kept", ConsistentRead=True) == KEPT
         until("the status calls the damage a problem", lambda: "some items may be unreadable" in last.health())
         until("the status says so", lambda: "3 replicas, 1 alive: table bad cannot be written" in last.health())

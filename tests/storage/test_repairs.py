@@ -280,6 +280,38 @@ def test_a_scrub_finds_a_rotten_segment_that_nobody_reads(tmp_path):
         wait_for_mended_log(leader)
 
 
+def test_three_nodes_start_on_a_flipped_bit_in_each_newest_segment(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = random_items(30)
+        nodes[0].create(written, TableName="orders", StreamSpecification=STREAM)
+        wait_for_copies(nodes, "orders", written)
+        with stopped(*nodes):
+            for node, item in zip(nodes, written[::10], strict=True):
+                flip_bit(*find_in_log(node, item))
+
+        for node in nodes:
+            node.wait(lambda node=node: metric(node, "log_repairs_total"))
+        wait_until_well(nodes[0])
+        nodes[0].run("cluster", "scrub")
+        wait_for_copies(nodes, "orders", written)
+
+
+def test_the_status_says_when_all_replicas_have_lost_the_last_write(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = random_items(20)
+        nodes[0].create(written, TableName="orders", StreamSpecification=STREAM)
+        wait_for_copies(nodes, "orders", written)
+        for node in nodes:
+            wait_for_witness(node, written[-1])
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            flip_bit(*find_in_log(node, written[-1]))
+        for node in nodes:
+            node.start()
+        until("the status names the cause", lambda: "has lost the last write" in findings(nodes[0])["critical"])
+
+
 def test_a_follower_whose_last_write_is_damaged_catches_up(tmp_path):
     with cluster(tmp_path / "nodes") as nodes:
         *earlier, last, later = random_items(20)

@@ -1,12 +1,16 @@
 //! Describes damaged files, followers that do not catch up, and certificates that expire.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     ClusterView, Finding, NodeReport, Severity,
     findings::{finding, node_name},
 };
-use crate::{catalog::Catalog, model::id::NodeId, stream::label_of};
+use crate::{
+    catalog::Catalog,
+    model::id::{GroupId, NodeId},
+    stream::label_of,
+};
 
 /// A certificate is reported from this long before it expires, ms: 14 days.
 const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3600 * 1000;
@@ -26,12 +30,21 @@ pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
         );
     }
     findings.extend(of_followers(catalog, view));
+    findings.extend(of_lost_ends(view));
     findings
 }
 
 fn of_items(name: &str, report: &NodeReport) -> Option<Finding> {
     if !report.is_damaged {
         return None;
+    }
+    if report.repair.missing_bytes > 0 {
+        let text = format!("The item store of {name} is damaged: some items may be unreadable.");
+        let missing_mib = report.repair.missing_bytes.div_ceil(1024 * 1024);
+        let advice = format!(
+            "Its repair needs {missing_mib} MiB more of free disk space, and then begins by itself. Start the other nodes, if any are down."
+        );
+        return Some(finding(Severity::Critical, text, &advice));
     }
     if report.repair.is_repairing_items {
         return Some(finding(
@@ -56,6 +69,23 @@ fn of_log(name: &str, report: &NodeReport) -> Option<Finding> {
     );
     let advice = "Start the other nodes, if there are any. The node's log says what is missing. See \"Corruption\" in docs/recovery.md.";
     Some(finding(Severity::Critical, text, advice))
+}
+
+/// Groups in which every running replica has lost the end of its log, so that none of them can be elected.
+fn of_lost_ends(view: &ClusterView) -> Option<Finding> {
+    let reports = || view.reports.values();
+    let is_lost_everywhere = |group: &&GroupId| {
+        let mut holders = reports().filter(|report| report.replicas.contains_key(group));
+        holders.all(|report| report.repair.lost_ends.contains(group))
+    };
+    let lost_somewhere = reports().flat_map(|report| &report.repair.lost_ends);
+    let lost_everywhere: BTreeSet<&GroupId> = lost_somewhere.filter(is_lost_everywhere).collect();
+    let count = lost_everywhere.len();
+    let text = format!(
+        "In {count} of the Raft groups, every running replica has lost the last write to its log: no leader can be elected there."
+    );
+    let advice = "Start the other nodes, if any are down. Otherwise see \"A log that has lost its end\" in docs/recovery.md.";
+    (count > 0).then(|| finding(Severity::Critical, text, advice))
 }
 
 fn of_certificate(name: &str, expires_ms: u64, now_ms: u64) -> Option<Finding> {
@@ -96,7 +126,7 @@ fn of_followers(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::id::GroupId;
+    use crate::health::ReplicaReport;
 
     fn severities(change: impl FnOnce(&mut NodeReport)) -> Vec<Severity> {
         let mut report = NodeReport::default();
@@ -115,6 +145,36 @@ mod tests {
             report.repair.is_log_damaged = true;
         };
         assert_eq!(severities(repairing), [Severity::Warning, Severity::Warning]);
+    }
+
+    #[test]
+    fn a_repair_without_room_says_how_much_space_it_needs() {
+        let mut report = NodeReport { is_damaged: true, ..NodeReport::default() };
+        report.repair.missing_bytes = 3 * 1024 * 1024 - 1;
+        let finding = of_items("node 1", &report).unwrap();
+        assert!(finding.advice.contains("needs 3 MiB more"), "{finding:?}");
+    }
+
+    #[test]
+    fn a_lost_end_is_a_problem_only_if_every_running_replica_has_it() {
+        let report = |has_lost_end: bool| {
+            let mut report = NodeReport::default();
+            let replica = ReplicaReport {
+                leads: false,
+                term: 1,
+                last_index: 5,
+                applied_index: 5,
+                majorities: Vec::new(),
+            };
+            report.replicas.insert(GroupId(7), replica);
+            report.repair.lost_ends.extend(has_lost_end.then_some(GroupId(7)));
+            report
+        };
+        let is_problem = |lost: [bool; 2]| {
+            let reports = [NodeId(1), NodeId(2)].into_iter().zip(lost.map(report)).collect();
+            of_lost_ends(&ClusterView { reports, ..ClusterView::default() }).is_some()
+        };
+        assert_eq!([[true, true], [true, false], [false, false]].map(is_problem), [true, false, false]);
     }
 
     #[test]

@@ -57,6 +57,12 @@ pub struct NodeReport {
 pub struct RepairReport {
     /// Whether a repair of its item store, if one is needed, is making progress.
     pub is_repairing_items: bool,
+    /// How much more free disk space the repair of its item store needs before it can begin.
+    #[serde(default)]
+    pub missing_bytes: u64,
+    /// The groups whose logs here have lost their last write, and have not got it again.
+    #[serde(default)]
+    pub lost_ends: BTreeSet<GroupId>,
     /// Whether it has found damage in its log.
     pub is_log_damaged: bool,
     /// Whether the repair of its log has failed again and again.

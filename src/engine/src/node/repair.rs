@@ -58,6 +58,8 @@ struct State {
     /// How many attempts in a row have failed.
     item_failures: u32,
     log_failures: u32,
+    /// How much free space the last attempt to copy the item store has lacked.
+    missing_bytes: u64,
     stuck_followers: BTreeSet<(GroupId, NodeId)>,
 }
 
@@ -71,8 +73,12 @@ impl Repairs {
 pub(super) fn report(node: &Node) -> RepairReport {
     let is_log_damaged = node.log().is_damaged();
     let has_others = node.catalog().nodes.len() > 1;
+    let lost_groups = node.log().lost_votes().into_iter().map(|(group, _)| group);
+    let lost_ends = lost_groups.filter(|group| node.log().lost_end(*group).is_some()).collect();
     let state = node.shared.repairs.state();
     RepairReport {
+        missing_bytes: state.missing_bytes,
+        lost_ends,
         is_repairing_items: has_others && state.item_failures < FAILURES_MAX,
         is_log_damaged,
         is_log_repair_stuck: state.log_failures >= FAILURES_MAX,

@@ -20,6 +20,7 @@ const SALVAGES_MAX: u32 = 3;
 const SALVAGE_PAUSE: Duration = Duration::from_secs(600);
 
 const SWITCH_PAUSE: Duration = Duration::from_millis(500);
+const NO_ROOM: &str = "the disk has no room for a copy";
 
 /// Repairs the store until the node stops.
 pub(super) async fn run(node: Node) {
@@ -68,7 +69,11 @@ async fn repair(
 async fn try_to_copy(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Result<(), String> {
     let is_resting =
         failed_salvages.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
-    if let Some(obstacle) = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed")) {
+    let obstacle = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed"));
+    let lacks_room = obstacle == Some(NO_ROOM);
+    let missing_bytes = if lacks_room { missing_bytes(node) } else { 0 };
+    node.shared.repairs.state().missing_bytes = missing_bytes;
+    if let Some(obstacle) = obstacle {
         quarantine::stop_if_safe(node).await;
         return Err(format!("the store cannot be repaired in place, because {obstacle}"));
     }
@@ -88,11 +93,16 @@ fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
         Some("some nodes run an older version")
     } else if !node.items().repair().can_salvage() {
         Some("its engine cannot do that")
-    } else if node.log().free_bytes() < node.items().size_bytes() + SPARE_BYTES {
-        Some("the disk has no room for a copy")
+    } else if missing_bytes(node) > 0 {
+        Some(NO_ROOM)
     } else {
         None
     }
+}
+
+/// How much more free space a copy of the store needs.
+fn missing_bytes(node: &Node) -> u64 {
+    (node.items().size_bytes() + SPARE_BYTES).saturating_sub(node.log().free_bytes())
 }
 
 /// Whether the damaged files take no more writes, so that those pile up in memory. A B-tree must read a page to write to it, and an
