@@ -4,9 +4,13 @@
 //! - A reader whose last record was lost gets an error. Otherwise it would skip the changes that took the lost places.
 //! - A reader whose last record has survived goes on with the next record. Only an iterator may be refused then, because it
 //!   may have passed lost entries that had no records.
+//! - The survivor of a recovery cannot know whether the others have committed the one entry that it led, but could not commit, or
+//!   another entry at that index. So that entry's records get new numbers, and their old numbers must be refused.
 //! - The function gets every record that the stream has in the end.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use watertable_core::stream::SequenceNumber;
 
 use super::judge;
 use crate::{
@@ -28,6 +32,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     judge("one_history", marks, |judged| {
         *judged += (chronicle.sightings.len() + chronicle.batches.len() + chronicle.bookmarks.len()) as u64;
         names_are_unique(chronicle)?;
+        renumbers_one_entry_at_most(chronicle)?;
         chronicle.bookmarks.iter().try_for_each(|bookmark| resumes_truly(&chronicle.survivors, bookmark))?;
         function_has_all(chronicle)
     })
@@ -63,12 +68,35 @@ fn names_are_unique(chronicle: &Chronicle) -> Result<(), String> {
     Ok(())
 }
 
+/// In each shard, the surviving records that were read under another number are all of one log entry.
+fn renumbers_one_entry_at_most(chronicle: &Chronicle) -> Result<(), String> {
+    let survivors: BTreeMap<&String, &Sighting> =
+        chronicle.survivors.iter().map(|record| (&record.event_id, record)).collect();
+    let mut renumbered_entries = BTreeMap::new();
+    for sighting in &chronicle.sightings {
+        let Some(survivor) = survivors.get(&sighting.event_id) else { continue };
+        if survivor.sequence_number == sighting.sequence_number {
+            continue;
+        }
+        let number = sighting.sequence_number.as_str();
+        let index =
+            SequenceNumber::parse(number).ok_or_else(|| format!("{number} is no sequence number"))?.index;
+        if renumbered_entries.insert(&survivor.shard, index).is_some_and(|other| other != index) {
+            return Err(format!(
+                "records of several entries of {} have got new numbers, {number} among them",
+                survivor.shard
+            ));
+        }
+    }
+    Ok(())
+}
+
 fn resumes_truly(survivors: &[Sighting], Bookmark { last, way, resumed }: &Bookmark) -> Result<(), String> {
     let mut rest = survivors
         .iter()
         .filter(|record| record.shard == last.shard)
         .skip_while(|record| record.event_id != last.event_id);
-    let has_survived = rest.next().is_some();
+    let has_survived = rest.next().is_some_and(|record| record.sequence_number == last.sequence_number);
     let next = rest.next().map(|record| record.event_id.clone());
     let is_right = match resumed {
         Resumed::Refused => !has_survived || *way == Way::Iterator,
@@ -95,6 +123,8 @@ fn function_has_all(chronicle: &Chronicle) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use watertable_core::{model::id::GroupId, stream::Numbering};
+
     use super::super::sample::{fails, passes, sighting};
     use super::*;
 
@@ -143,6 +173,29 @@ mod tests {
         fails(check, NAME, &resuming(2, Way::Iterator, third()), "was lost");
         fails(check, NAME, &resuming(1, Way::SequenceNumber, Resumed::Refused), "has survived");
         fails(check, NAME, &resuming(1, Way::Iterator, Resumed::Continued(None)), "has survived");
+    }
+
+    #[test]
+    fn only_one_entry_gets_new_numbers_and_its_old_numbers_are_refused() {
+        let numbering = Numbering::new(GroupId(1), 0);
+        let before = |write: u64| {
+            let digits = numbering.number(write, 0).to_string();
+            Sighting { sequence_number: watertable_client::SequenceNumber::new(digits), ..sighting(write) }
+        };
+        let renumbered = |resumed| {
+            run(|chronicle| {
+                chronicle.sightings = vec![before(1)];
+                chronicle.bookmarks.push(Bookmark { last: before(1), way: Way::SequenceNumber, resumed });
+            })
+        };
+        passes(check, NAME, &renumbered(Resumed::Refused));
+        fails(check, NAME, &renumbered(Resumed::Continued(Some(sighting(3).event_id))), "was lost");
+        fails(
+            check,
+            NAME,
+            &run(|chronicle| chronicle.sightings = vec![before(1), before(3)]),
+            "several entries",
+        );
     }
 
     #[test]
