@@ -168,6 +168,11 @@ impl Error {
         self.reason() == NOT_OWNED
     }
 
+    /// Whether a running read of a stream has reached records that are missing from the archive.
+    pub fn lacks_records(&self) -> bool {
+        self.reason() == "MissingRecords"
+    }
+
     /// Whether a condition did not hold.
     pub fn is_condition_failed(&self) -> bool {
         self.reason() == CONDITION_FAILED

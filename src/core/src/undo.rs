@@ -119,6 +119,22 @@ pub struct Conflict {
 }
 
 impl Reversal {
+    /// The conflict of an item that had none in the plan, but has been changed to `current` since.
+    pub fn late_conflict(&self, current: Option<Bytes>) -> Result<Conflict, Corrupt> {
+        let (Some(before), Some(after), Some(present)) = (&self.before, &self.after, &current) else {
+            return Ok(Conflict { current, ..Conflict::default() });
+        };
+        let mut alterations = Alterations::default();
+        alterations.add(before, after)?;
+        let attributes = alterations.remaining();
+        let mut is_overwritten = false;
+        for attribute in &attributes {
+            is_overwritten |= attribute.is_overwritten_in(present)?;
+        }
+        let is_resolvable = !is_overwritten || are_back_in(&attributes, present)?;
+        Ok(Conflict { current, attributes, is_resolvable })
+    }
+
     /// The size of its items.
     pub fn bytes(&self) -> usize {
         let current = self.conflict.iter().flat_map(|conflict| &conflict.current);

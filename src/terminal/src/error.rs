@@ -61,6 +61,7 @@ impl Error {
     /// The program's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
+            Self::Client(error) if error.lacks_records() => 3,
             Self::Client(error) => match error.kind() {
                 client::Kind::Rejected => 1,
                 client::Kind::Invalid => 2,

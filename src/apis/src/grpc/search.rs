@@ -16,7 +16,7 @@ use watertable_engine::{
 };
 use watertable_wire::rpc::{item::Item, wire::v1};
 
-use super::{error::status, items::key_in, streams::record_out};
+use super::{error::ending_status, items::key_in, streams::record_out};
 
 pub(super) type Reports = BoxStream<'static, Result<v1::UndoResponse, Status>>;
 
@@ -70,7 +70,7 @@ pub(super) async fn undo(caller: &Guarded, request: v1::UndoRequest, writes: boo
         writes,
     };
     let reports = ReceiverStream::new(undo::begin(caller, request).await?);
-    Ok(reports.map(|report| report.map(report_out).map_err(|error| status(&error))).boxed())
+    Ok(reports.map(|report| report.map(report_out).map_err(|error| ending_status(&error))).boxed())
 }
 
 fn report_out(report: Report) -> v1::UndoResponse {

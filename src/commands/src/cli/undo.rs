@@ -251,7 +251,10 @@ impl Printer {
             Output::Table => Ok(()),
         };
         let is_refused = matches!(&followed, Err(Error::Client(it)) if matches!(it.kind(), Kind::Invalid | Kind::Rejected));
-        let may_have_written = self.arguments.yes && (!is_refused || self.last.phase == UndoPhase::Writing);
+        // An undo reads all records before its first write.
+        let lacks_records = matches!(&followed, Err(Error::Client(error)) if error.lacks_records());
+        let may_have_written =
+            self.arguments.yes && !lacks_records && (!is_refused || self.last.phase == UndoPhase::Writing);
         let left = self.items() - self.count(UndoOutcome::Restored) - self.count(UndoOutcome::Unchanged);
         match followed {
             Err(error) if may_have_written => Err(Error::Unknown(format!(

@@ -60,7 +60,8 @@ impl Selection {
         Err(invalid(format!(
             "a clock was ahead, so the changes from {from}Z to {until}Z all have a later time than their real one, and no time \
              in between can tell them apart. Begin at {from}Z or earlier, give no end (a search takes --until-idle), and select \
-             the changes with --key, --filter or --writer. `stream tail --key` shows each version of an item"
+             the changes with --key, --filter or --writer. `stream tail --key` shows each version of an item, and \
+             --by-log-time selects by the times in the records"
         )))
     }
 

@@ -144,6 +144,7 @@ pub async fn begin(
         transacting: OnceLock::new(),
         target,
         allows_partial: request.allows_partial,
+        by_attribute: request.by_attribute,
     };
     let undo = Undo {
         caller: caller.clone(),

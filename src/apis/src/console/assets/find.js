@@ -7,7 +7,8 @@ import { typed } from "./value.js";
 
 /**
  * @typedef {Record<string, Record<string, unknown>>} Item In DynamoDB's JSON.
- * @typedef {{fromMs: number, toMs?: number, key?: object, filters?: string[], text?: string}} Selection
+ * @typedef {{fromMs: number, toMs?: number, key?: object, filters?: string[], text?: string,
+ *     byLogTime?: boolean}} Selection
  * @typedef {{atMs: number, inserts: number, modifies: number, removes: number}} Counts
  * @typedef {{streamArn: string, selection: Selection, limit?: number, intervalMs?: number, pageToken?: string}} Search
  * @typedef {{records: {shardId: string, record: object}[], counts: Counts[], nextPageToken?: string, scanned: number,
@@ -66,6 +67,8 @@ export function timeInput(id, properties = {}) {
  */
 export async function runSearch(search, status, signal, onPage) {
     let { limit, pageToken } = search;
+    // The console shows each record with its own time, so that time selects, also where a clock has made it wrong.
+    const selection = { ...search.selection, byLogTime: true };
     let [scanned, isStopped] = [0, false];
     const stop = () => {
         isStopped = true;
@@ -77,7 +80,7 @@ export async function runSearch(search, status, signal, onPage) {
         /** @type {Page | Error} */
         const page = await call(
             "Streams.SearchRecords",
-            { ...search, newestFirst: true, limit, pageToken },
+            { ...search, selection, newestFirst: true, limit, pageToken },
             signal,
         ).catch((error) => error);
         if (signal.aborted) {

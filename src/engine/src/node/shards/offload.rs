@@ -94,7 +94,7 @@ impl<'a> Offloaded<'a> {
             return unavailable;
         }
         Error::MissingRecords(format!(
-            "these records are in the archive, and {error}. Bring that object back, or read from a later time"
+            "some records of the stream are only in the archive, and {error}. Bring that object back, or begin after these records"
         ))
     }
 

@@ -8,7 +8,7 @@ use watertable_core::{
     catalog::{Stream, StreamStatus, Table},
     model::{format, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     search::{Order, Stretch},
-    stream::{Cursor, MisdatedSpan, MisdatedSpans, RecordBuilder, Start, StreamArn},
+    stream::{CLOCK_OFFSET_MS_MAX, Cursor, MisdatedSpan, MisdatedSpans, RecordBuilder, Start, StreamArn},
 };
 use watertable_raft::PartitionState;
 
@@ -69,14 +69,58 @@ impl PartitionRequest for GetBounds {
         };
         // The log may be ahead without having noted that yet.
         let mut misdated = state.misdated.clone();
-        MisdatedSpan::beginning(node.now_ms(), state.now_ms).into_iter().for_each(|span| misdated.add(span));
-        Ok(Bounds {
-            misdated,
-            changes,
-            since_ms,
-            is_whole: state.has_all_from(shard.opened + 1, 0),
-            newest_ms: state.now_ms,
-        })
+        if let Some(span) = MisdatedSpan::beginning(node.now_ms(), state.now_ms) {
+            misdated.add(span);
+        }
+        let spans: Vec<MisdatedSpan> = misdated.iter().filter(|span| from_ms <= span.until_ms).collect();
+        let is_whole = state.has_all_from(shard.opened + 1, 0);
+        let catalog = node.catalog();
+        let partition = catalog.partitions.get(&replica.group.id());
+        let is_child = partition.is_some_and(|partition| catalog.parent_of(partition).is_some());
+        let log = LogOfStream { node, replica, stream_ms, has_beginning: is_whole && !is_child };
+        for span in spans {
+            misdated.add(log.extend_to_the_leap(span).await?);
+        }
+        Ok(Bounds { misdated, changes, since_ms, is_whole, newest_ms: state.now_ms })
+    }
+}
+
+/// The part of a stream that is in the log of a replica.
+struct LogOfStream<'a> {
+    node: &'a Node,
+    replica: &'a Replica,
+    stream_ms: u64,
+    /// Whether no change of its keys is trimmed, or is in the log of a parent.
+    has_beginning: bool,
+}
+
+impl LogOfStream<'_> {
+    async fn locate(&self, start: Start) -> Result<Cursor, Error> {
+        Locate { stream_ms: self.stream_ms, start }.handle(self.node, self.replica).await
+    }
+
+    /// A span is noted when the clock is right again, but the changes from while the clock was ahead are misdated, too. Their real
+    /// times are not known. So this extends a span back to the last entry before the log's time leapt ahead.
+    async fn extend_to_the_leap(&self, span: MisdatedSpan) -> Result<MisdatedSpan, Error> {
+        let first_misdated = self.locate(Start::Timestamp(span.from_ms + CLOCK_OFFSET_MS_MAX + 1)).await?;
+        if !self.has_beginning && first_misdated == self.locate(Start::TrimHorizon).await? {
+            return Ok(span);
+        }
+        // A bisection over times, because the entries may be in the archive. Its first steps are short, so that it reads no more
+        // of the past than it needs.
+        let mut low_ms = self.stream_ms;
+        let mut high_ms = span.from_ms;
+        let mut step_ms = 1000;
+        while low_ms < high_ms {
+            let probe_ms = low_ms.midpoint(high_ms).max(high_ms.saturating_sub(step_ms));
+            if self.locate(Start::Timestamp(probe_ms)).await? == first_misdated {
+                high_ms = probe_ms;
+                step_ms = step_ms.saturating_mul(2);
+            } else {
+                low_ms = probe_ms + 1;
+            }
+        }
+        Ok(MisdatedSpan { from_ms: high_ms, ..span })
     }
 }
 

@@ -39,6 +39,7 @@ pub(super) struct Writer {
     pub transacting: OnceLock<Guarded>,
     pub target: Target,
     pub allows_partial: bool,
+    pub by_attribute: bool,
 }
 
 impl Writer {
@@ -144,12 +145,17 @@ impl Writer {
                     continue;
                 }
             };
+            let is_transaction = unit.len() > 1;
             let tried = unit.iter_mut().filter(|(_, write)| write.is_some());
             for ((item, write), rejection) in tried.zip(rejections) {
                 item.outcome = match rejection {
                     None => continue,
                     Some(WriteRejection::Condition { item: now }) if is_back(item, now.as_ref())? => {
                         Outcome::Unchanged
+                    }
+                    Some(WriteRejection::Condition { item: current }) if item.conflict.is_none() => {
+                        *write = self.on_late_conflict(item, current, is_transaction)?;
+                        continue;
                     }
                     Some(WriteRejection::Condition { item: current }) => {
                         let attributes = item.conflict.take().unwrap_or_default().attributes;
@@ -163,6 +169,32 @@ impl Writer {
             try_join_all(unit.iter_mut().map(|(item, write)| self.skip_if_back(item, write))).await?;
             self.hold_back_parts(&mut unit);
         }
+    }
+
+    /// For an item whose first later change has come after the plan. Sets its outcome, and returns the write that is tried instead.
+    fn on_late_conflict(
+        &self,
+        item: &mut Reversal,
+        current: Option<Bytes>,
+        is_transaction: bool,
+    ) -> Result<Option<Write>, Error> {
+        let conflict = item.late_conflict(current).map_err(corrupt)?;
+        let mut write = None;
+        item.outcome = Outcome::Conflict;
+        if self.by_attribute && conflict.is_resolvable {
+            let caller = self.transacting.get().filter(|_| is_transaction).unwrap_or(&self.caller);
+            match self.update_of(item, &conflict, Some(caller)) {
+                Ok(update) => {
+                    item.outcome = if update.is_some() { Outcome::Restored } else { Outcome::Refused };
+                    write = update;
+                }
+                // The plan has authorized only a put. The undo has begun to write, and must not stop here.
+                Err(Error::Denied(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        item.conflict = Some(conflict);
+        Ok(write)
     }
 
     /// A cancelled transaction need not have evaluated all its conditions.
