@@ -124,6 +124,9 @@ impl Address {
         }
         self.password = self.password.take().or(text("PGPASSWORD"));
         self.user = self.user.take().or(text("PGUSER"));
+        if self.path.is_empty() && !self.parameters.contains_key("dbname") {
+            self.path = text("PGDATABASE").unwrap_or_default();
+        }
         self.login = text("USER").or(text("LOGNAME"));
         self.home = variable("HOME").map(PathBuf::from);
         let of_place = [("host", "PGHOST"), ("port", "PGPORT")].into_iter().filter(|_| self.hosts.is_empty());

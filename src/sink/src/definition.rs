@@ -193,7 +193,17 @@ impl Options {
                 |pattern: &String| serde_json::from_str(pattern).is_ok_and(|it| is_of_items("", &it));
             let target_name = selection.target_name.as_ref().unwrap_or(name);
             let new_names: BTreeSet<_> = selection.renamed.values().collect();
-            let why = if self.tables[..at].iter().any(|(earlier, _)| earlier == name) {
+            let is_left_out = |column: &&Column| {
+                let is_its_name = |name: &AttributeName| name.as_str() == column.name;
+                let is_gone = selection.omitted.iter().chain(selection.renamed.keys()).any(is_its_name);
+                is_gone && !selection.renamed.values().any(is_its_name)
+            };
+            let why = if let Some(column) = selection.columns.iter().find(is_left_out) {
+                &format!(
+                    "the column {} would always be NULL: its attribute is renamed or left out",
+                    column.name
+                )
+            } else if self.tables[..at].iter().any(|(earlier, _)| earlier == name) {
                 &format!("table {name} is named twice")
             } else if !target_names.insert(target_name) {
                 &format!("two tables would have the name {target_name} in the destination")
@@ -212,7 +222,7 @@ impl Options {
             } else if !kind.is_mirror() && self.copies_again && at > 0 {
                 "with NATS, --copy-again skips the changes that are not sent yet: run it for one table, with --until-idle"
             } else if kind.is_mirror() && self.start != Start::Snapshot {
-                "--no-copy is only for NATS, and so is a --from other than snapshot: a mirror has all items"
+                "a mirror has all items, so it starts from a snapshot: any other --from, like --no-copy, is only for NATS"
             } else if kind.is_mirror() && !selection.filters.iter().all(is_of_items) {
                 "the filter of a mirror selects items, so it can only test dynamodb.NewImage and dynamodb.Keys"
             } else {

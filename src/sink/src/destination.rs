@@ -53,6 +53,16 @@ pub(crate) trait Destination {
     /// Reads a table's progress, and changes nothing. That of a mirror which was dropped is [reset](Progress::reset).
     async fn load(&self, table: usize) -> Result<Option<Progress>, Error>;
 
+    /// Errors: the destination cannot have the names of the tables or their columns.
+    fn check_names(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Whether deleting a row of a mirror may delete or change other rows.
+    async fn has_dependent_rows(&self, _table: usize) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Becomes the one writer of the tables, and makes what they need. `None`: another process is active; try again.
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error>;
 

@@ -106,7 +106,10 @@ impl Failures<'_> {
         let key = Expression::new(format!("{PARTITION_KEY} = :table AND begins_with({SORT_KEY}, :sink)"))
             .value(":table", AttributeValue::S(self.progress.table.name.to_string()))
             .value(":sink", AttributeValue::S(format!("{}-", self.progress.id)));
-        let query = Query { key, start: after.map(|id| self.key(id)), consistent: true, ..Query::default() };
+        let start = after.map(|id| self.key(id));
+        // One more tells whether more follow.
+        let limit = u32::try_from(count_max.saturating_add(1)).ok();
+        let query = Query { key, start, limit, consistent: true, ..Query::default() };
         let mut pages = pin!(self.client.query_all(self.failure_table, query));
         let mut failures: Vec<Failure> = Vec::new();
         let mut bytes = 0;

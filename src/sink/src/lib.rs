@@ -63,6 +63,9 @@ impl From<client::Error> for Error {
         match error.kind() {
             client::Kind::Invalid => Self::Invalid(error.to_string()),
             client::Kind::Rejected => Self::Stopped(error.to_string()),
+            _ if error.lacks_records() => {
+                Self::Unavailable(format!("Watertable: {error}. A sink begins after them with --copy-again"))
+            }
             _ => Self::Unavailable(format!("Watertable: {error}")),
         }
     }

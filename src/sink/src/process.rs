@@ -23,7 +23,7 @@ use crate::{
     failures::{self, Failures},
     progress::{Progress, random_id},
     report::Reporter,
-    retry::Passes,
+    retry::{Passes, Schedule},
     session::{Session, SessionEnd},
     source,
 };
@@ -55,6 +55,7 @@ pub(crate) struct Process<'a> {
     /// The id of each table's progress, once this process has seen one.
     pub progress_ids: RefCell<BTreeMap<usize, String>>,
     pub passes: Mutex<Passes>,
+    pub schedule: RefCell<Schedule>,
     /// Whether this process only asks for the failures to be tried again, and ends once any process has done that.
     pub is_retry: bool,
 }
@@ -137,6 +138,7 @@ impl<'a> Process<'a> {
             copies_again: Cell::new(options.copies_again),
             progress_ids: RefCell::default(),
             passes: Mutex::default(),
+            schedule: RefCell::default(),
             is_retry: false,
             options,
         })
@@ -160,6 +162,11 @@ impl<'a> Process<'a> {
             let (problem, next_delay) = match self.session(stop.as_mut()).await {
                 Ok(SessionEnd::Done(end)) => return Ok(end),
                 Ok(SessionEnd::Again) => continue,
+                Ok(SessionEnd::Refusing(why)) if self.is_retry => {
+                    return Err(Error::Stopped(format!(
+                        "the retry is left to the sink, which would say: {why}"
+                    )));
+                }
                 Ok(SessionEnd::Refusing(why)) => {
                     // The first few of the refused items have gone to the failure table.
                     self.retry_failures_of_mirrors().await;

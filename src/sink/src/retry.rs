@@ -5,10 +5,14 @@
 //! unless a change of the same item has come by then. NATS gets the stored messages as they are.
 //!
 //! A *pass* goes through the failures of one table, with one page in each session. A sink of a mirror makes a pass by itself when it
-//! becomes active, and after it has waited for a broken destination. `sink retry` requests one through the failure table.
+//! becomes active, after it has waited for a broken destination, and at growing intervals while there are failures. `sink retry` requests one through the failure table.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
 
+use tokio::time::Instant;
 use watertable_client::{self as client, BatchGet, Code};
 use watertable_core::stream::Cursor;
 
@@ -23,6 +27,34 @@ const PAGE_COUNT_MAX: usize = 2000;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Keys in one read of a table.
 const KEYS_MAX: usize = 25;
+
+/// The pause between the passes that a sink makes by itself doubles from the first to the second of these.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// When a mirror's sink tries its failures again. A destination that was broken only briefly has refused too few items to count as
+/// broken, and their rows would otherwise be missing until the next start.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Schedule {
+    /// While there are failures: when the pause began, and its length.
+    pause: Option<(Instant, Duration)>,
+}
+
+impl Schedule {
+    /// Takes what a look at the failure table has found. Returns whether a pass is due.
+    pub(crate) fn on_look(&mut self, has_failures: bool, now: Instant) -> bool {
+        if !has_failures {
+            self.pause = None;
+            return false;
+        }
+        let (began, length) = *self.pause.get_or_insert((now, PAUSE_MIN));
+        let is_due = now >= began + length;
+        if is_due {
+            self.pause = Some((now, PAUSE_MAX.min(length * 2)));
+        }
+        is_due
+    }
+}
 
 /// The passes of a process that have not ended, by table.
 #[derive(Default)]
@@ -197,4 +229,18 @@ async fn page_of_items(
         }
     }
     Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passes_get_rarer_while_failures_stay_and_begin_anew_after_that() {
+        let start = Instant::now();
+        let mut schedule = Schedule::default();
+        let mut look = |second: u64| schedule.on_look(second != 40, start + Duration::from_secs(second));
+        let due: Vec<u64> = (0..=60).step_by(5).filter(|second| look(*second)).collect();
+        assert_eq!(due, [5, 15, 35, 50, 60]);
+    }
 }

@@ -55,6 +55,7 @@ pub(crate) struct Session<'a> {
 
 impl Session<'_> {
     pub(crate) async fn run(self) -> Result<SessionEnd, Error> {
+        self.destination.check_names()?;
         if let Some(table) = &self.process.options.failure_table {
             failures::prepare(self.process.client, table).await?;
         }
@@ -62,7 +63,7 @@ impl Session<'_> {
         tokio::select! {
             end = self.follow(&saved) => end,
             error = keep_alive(self.destination) => Err(error),
-            () = self.until_retry_is_requested(&saved) => Ok(SessionEnd::Again),
+            () = self.until_retry_is_due(&saved) => Ok(SessionEnd::Again),
         }
     }
 
@@ -315,7 +316,7 @@ impl Session<'_> {
     }
 
     /// A retry needs a new session. It waits until this one has caught up, so that no copy is thrown away.
-    async fn until_retry_is_requested(&self, saved: &[Progress]) {
+    async fn until_retry_is_due(&self, saved: &[Progress]) {
         loop {
             sleep(REQUEST_INTERVAL).await;
             let is_following = self.process.status.borrow().phase == Phase::Following;
@@ -324,10 +325,29 @@ impl Session<'_> {
                 .passes
                 .try_lock()
                 .is_ok_and(|passes| !passes.is_pending() && !passes.is_denied());
-            if is_following && may_begin && self.is_retry_requested(saved, false).await.unwrap_or(false) {
+            if !is_following || !may_begin {
+                continue;
+            }
+            // After an error, the next look comes soon.
+            if self.is_retry_requested(saved, false).await.unwrap_or(false) {
                 return;
             }
+            if self.is_pass_scheduled(saved).await.unwrap_or(false) {
+                return self.process.retry_failures_of_mirrors().await;
+            }
         }
+    }
+
+    async fn is_pass_scheduled(&self, saved: &[Progress]) -> Result<bool, Error> {
+        if !self.process.options.address.kind.is_mirror() {
+            return Ok(false);
+        }
+        let mut has_failures = false;
+        for failures in saved.iter().filter_map(|progress| self.failures(progress)) {
+            let (first, _) = failures.read(None, 1, usize::MAX).await?;
+            has_failures |= !first.is_empty();
+        }
+        Ok(self.process.schedule.borrow_mut().on_look(has_failures, Instant::now()))
     }
 
     /// Reads and writes at the same time. What was read before a break is still written, as far as it can be committed.

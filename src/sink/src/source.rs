@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use futures::{FutureExt, future::select_all};
 use tokio::time::Instant;
-use watertable_client::{Client, Code, ConsumerStart, Consumption, OpenConsumer};
-use watertable_core::model::{StreamViewType, TableName};
+use watertable_client::{Client, Code, ConsumerStart, Consumption, OpenConsumer, RecordSelection, Search};
+use watertable_core::{
+    model::{StreamViewType, TableName},
+    stream::label_of,
+};
 use watertable_wire::rpc::wire::v1::{self, consume_request::Request, consume_response::Response};
 
 use crate::{
@@ -37,6 +40,27 @@ pub(crate) async fn describe(
     };
     let converter = Converter::new(kind, &table, view_type)?;
     Ok((table, Some(converter)))
+}
+
+/// Errors: the table's stream lacks changes from a time on. A consumer that starts there would skip them without a gap.
+async fn check_reach(client: &Client, table: &TableName, time_ms: u64) -> Result<(), Error> {
+    let stream_arn = client.describe_table(table).await?.latest_stream_arn.unwrap_or_default();
+    let selection = RecordSelection {
+        from_ms: time_ms,
+        to_ms: Some(time_ms),
+        by_log_time: true,
+        ..RecordSelection::default()
+    };
+    let search = Search { stream_arn, selection: Some(selection), limit: 1, ..Search::default() };
+    let complete_from_ms = client.search_records(&search).await?.complete_from_ms;
+    if complete_from_ms <= time_ms {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the stream of table {table} has all changes only from {}Z on. Give that time, or --from trim-horizon for the changes \
+         that it has, or no --from for the table's current items",
+        label_of(complete_from_ms)
+    )))
 }
 
 /// The error for progress that does not fit the table.
@@ -99,6 +123,9 @@ impl Consumers {
         start: Option<Start>,
     ) -> Result<(String, String), Error> {
         let resumes = start.is_none();
+        if let Some(Start::Time(time_ms)) = start {
+            check_reach(client, &progress.table.name, time_ms).await?;
+        }
         let (start, timestamp_millis) = match start {
             None => (ConsumerStart::Position, None),
             Some(Start::Snapshot) => (ConsumerStart::Snapshot, None),

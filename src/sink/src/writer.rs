@@ -10,7 +10,7 @@ use watertable_client::Client;
 use watertable_core::model::TableName;
 
 use crate::{
-    Error, Options, Phase, Status,
+    Error, Kind, Options, Phase, Status,
     buffer::{Checkpoint, Step},
     change::{Change, Key},
     destination::{Destination, Written},
@@ -193,8 +193,14 @@ impl<'a> Writer<'a> {
             true => "Correct the item and start again",
             false => "Raise the limit and start again",
         };
+        let cause = cause.trim_end_matches('.');
+        let options_for_items = match self.options.address.kind {
+            Kind::Postgres => ". To mirror such items, see --replace-nul, --null-on-mismatch and --omit",
+            Kind::OpenSearch => ". To mirror such items, see --rename and --omit",
+            Kind::Nats => "",
+        };
         Err(Error::Stopped(format!(
-            "{} refuses the item {} of table {}: {cause}. {cure}, or give --on-failure table:NAME",
+            "{} refuses the item {} of table {}: {cause}. {cure}, or give --on-failure table:NAME{options_for_items}",
             self.options.address,
             change.key.show(&table.key),
             table.name
@@ -238,7 +244,8 @@ impl<'a> Writer<'a> {
                 self.status.send_modify(|status| status.tables[table].refused += 1);
                 self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
             }
-            if self.is_mirror() {
+            // A row that others refer to stays as it is, because no retry could bring back what its deletion would delete.
+            if self.is_mirror() && !held.is_empty() && !self.destination.has_dependent_rows(table).await? {
                 // An earlier version would pass for the present one. If even its deletion is refused, the failure table names the key.
                 let outdated = held.into_iter().filter(|held| held.change.body.is_some());
                 let deletions = Vec::from_iter(outdated.map(|held| Change { body: None, ..held.change }));

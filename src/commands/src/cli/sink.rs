@@ -29,7 +29,7 @@ use super::{
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 const DIFFERENCES_SHOWN: usize = 20;
 const REFUSED_MAX_DEFAULT: usize = 10;
-const IDLE_INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL_DEFAULT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -61,7 +61,7 @@ pub(super) struct Arguments {
     /// Give a top-level attribute another name in the destination. With several tables, name the table.
     #[arg(long, value_name = "[TABLE.]ATTRIBUTE=NAME")]
     rename: Vec<String>,
-    /// Replace each NUL character in an item by this text, which may be empty. PostgreSQL refuses a NUL.
+    /// Replace each NUL character in an item by this text, which may be empty. Keys stay as they are. PostgreSQL refuses a NUL.
     #[arg(long, value_name = "TEXT")]
     replace_nul: Option<String>,
     /// NATS: the form of the messages [default: lambda].
@@ -80,7 +80,7 @@ pub(super) struct Arguments {
     /// With --on-failure: take the destination for broken, and wait, once it has refused this many items in a row; 0: never.
     #[arg(long, value_name = "COUNT", default_value_t = REFUSED_MAX_DEFAULT, requires = "on_failure")]
     max_refused: usize,
-    /// How often to save the progress while no table changes, from 1s to 1m [default: 10s].
+    /// How often to save the progress while no table changes, from 1s to 1m [default: 20s].
     #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
     idle_interval: Option<Duration>,
     /// Discard the saved progress and copy all given tables again: after a change of the options, or to
@@ -157,7 +157,7 @@ impl Ends {
     fn tables(&self, selection: &Selection) -> Result<Vec<(TableName, Selection)>, Error> {
         let table = |text: &String| {
             let (name, target_name) = match text.split_once('=').filter(|_| !text.contains("://")) {
-                Some((name, target_name)) => (table_name(name)?, Some(table_name(target_name)?)),
+                Some((name, target_name)) => (table_name(name)?, Some(name_in_destination(target_name)?)),
                 None => (table_name(text)?, None),
             };
             let target_name = target_name.filter(|target_name| *target_name != name);
@@ -197,6 +197,14 @@ impl Ends {
         address.ca.clone_from(&self.to_ca);
         Ok(address)
     }
+}
+
+fn name_in_destination(text: &str) -> Result<TableName, Error> {
+    TableName::parse(text).map_err(|_| {
+        Error::Invalid(format!(
+            "in TABLE=NAME, the name has 3 to 255 letters, digits, `_`, `-` or `.`, unlike {text}"
+        ))
+    })
 }
 
 fn table_name(text: &str) -> Result<TableName, Error> {
@@ -361,7 +369,9 @@ async fn retry(global: &Global, ends: &Ends, on_failure: &str) -> Result<(), Err
         )));
     }
     if global.output == Output::Table {
-        print_line("No item of these tables is left in the failure table.")?;
+        print_line(
+            "No item that was set aside since this sink's progress began is left in the failure table.",
+        )?;
     }
     Ok(())
 }

@@ -172,7 +172,8 @@ impl Destination for OpenSearch<'_> {
                 Some(owner) if owner == all[at].id => {}
                 Some(owner) if owner.is_string() && !all[at].is_begun() => {
                     return Err(Error::Stopped(format!(
-                        "a sink has made the index {name}, but {PROGRESS_INDEX} has lost its progress: restore that, or delete \
+                        "a sink has made the index {name} for another table, or {PROGRESS_INDEX} has lost its progress. In the second case, \
+                         restore the progress, or delete \
                          the index for a new copy"
                     )));
                 }

@@ -71,8 +71,8 @@ impl<'a> Postgres<'a> {
             Some((progress, true)) if progress.table.target_name() == table.target_name() => progress,
             _ if self.connection.exists(&statements.relation).await? => {
                 return Err(Error::Stopped(format!(
-                    "{} exists, and no sink has made it, or the progress of that sink is lost. If it is a mirror, drop it for a \
-                     new copy. Otherwise give the mirror another name with TABLE=NAME, or add ?schema=NAME to the URL",
+                    "{} exists, and no sink has made it, or the progress of that sink is lost. If it is a mirror of this \
+                     table, drop it for a new copy. Otherwise give the mirror another name with TABLE=NAME, or add ?schema=NAME to the URL",
                     statements.relation
                 )));
             }
@@ -161,9 +161,19 @@ impl Destination for Postgres<'_> {
         ))
     }
 
+    fn check_names(&self) -> Result<(), Error> {
+        self.tables.iter().try_for_each(sql::check)
+    }
+
+    async fn has_dependent_rows(&self, table: usize) -> Result<bool, Error> {
+        let query =
+            "SELECT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND confrelid = to_regclass($1))";
+        let relation = &self.statements[table].relation;
+        Ok(self.connection.client.query_one(query, &[relation]).await?.try_get(0)?)
+    }
+
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
         let Connection { client, schema, .. } = &self.connection;
-        self.tables.iter().try_for_each(sql::check)?;
         for table in self.tables {
             if !client
                 .query_one("SELECT pg_try_advisory_lock($1)", &[&Self::lock_of(schema, table)])

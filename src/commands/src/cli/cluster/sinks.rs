@@ -15,6 +15,9 @@ use crate::cli::{
 /// A sink that lags by more than this is worth a warning, ms.
 const LAG_MS_MAX: u64 = 5 * 60 * 1000;
 
+/// How the last report of a sink begins if the sink has ended with an error.
+const STOPPED: &str = "it has stopped: ";
+
 /// The sink of one table.
 pub(super) struct Sink {
     table: String,
@@ -49,6 +52,7 @@ pub(super) fn among(consumers: &[Consumer], now_ms: u64) -> Vec<Sink> {
 impl Sink {
     fn state(&self) -> &'static str {
         match (self.problem.is_empty(), self.is_running) {
+            (false, _) if self.problem.starts_with(STOPPED) => "stopped",
             (false, _) => "blocked",
             (true, true) => "running",
             (true, false) => "not running",
@@ -57,6 +61,9 @@ impl Sink {
 
     /// What is wrong with it.
     fn trouble(&self) -> Option<String> {
+        if let Some(why) = self.problem.strip_prefix(STOPPED) {
+            return Some(format!("has stopped: {why}"));
+        }
         if !self.problem.is_empty() {
             return Some(format!("is blocked: {}", self.problem));
         }

@@ -74,6 +74,9 @@ fn translate_parameters(address: &mut Address) -> Result<(), Error> {
     if address.parameters.remove("gssencmode").is_some_and(|mode| mode == "require") {
         return Err(Error::Invalid("gssencmode=require is not supported: use TLS".to_owned()));
     }
+    if let Some(count) = address.parameters.remove("keepalives_count") {
+        address.parameters.insert("keepalives_retries".to_owned(), count);
+    }
     if let Some(wanted) = address.parameters.get_mut("target_session_attrs") {
         let known = match wanted.as_str() {
             "primary" => "read-write",

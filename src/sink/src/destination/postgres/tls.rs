@@ -51,7 +51,9 @@ impl Tls {
         };
         let file = file.map(PathBuf::from).or_else(|| default_file(address, "root.crt"));
         address.ca = address.ca.take().or(file.filter(|file| file != Path::new("system")));
-        let verifies = has_authorities || name.starts_with("verify");
+        // Like libpq, `require` verifies the chain if the default file of authorities exists.
+        let has_default_authorities = name == "require" && address.ca.is_some();
+        let verifies = has_authorities || has_default_authorities || name.starts_with("verify");
         let verifier = Verifier {
             roots: verifies
                 .then(|| address.authorities())
