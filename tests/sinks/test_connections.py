@@ -162,6 +162,16 @@ def test_a_wrong_certificate_is_refused(server, table, certificate, root):
     )
 
 
+def test_a_root_in_the_home_directory_counts(server, table, home):
+    server.use("signed")
+    for mode in ("verify-full", "require"):
+        url = server.url_for(f"sink:{PASSWORD}", sslmode=mode)
+        write_private(home / ".postgresql/root.crt", (server.folder / "root.crt").read_text())
+        assert_connects(table, url)
+        write_private(home / ".postgresql/root.crt", (server.folder / "other_root.crt").read_text())
+        assert_fails(table, url, "certificate")
+
+
 def test_a_client_certificate_logs_in(server, table, home):
     server.use("signed")
     assert_fails(table, server.url_for("certified", sslmode="require"), "client certificate")
@@ -188,6 +198,6 @@ def test_a_password_file_is_read_unless_others_may_read_it(server, table, home):
 def test_other_urls_of_libpq(server, table):
     login = f"sink:{PASSWORD}"
     assert_connects(table, f"postgres://{login}@/postgres?host={server.folder}&port={server.port}&sslmode=require")
-    assert_connects(table, server.url_for(login, target_session_attrs="primary"))
+    assert_connects(table, server.url_for(login, target_session_attrs="primary", keepalives_count=3))
     assert_connects(table, server.url_for(f"unencrypted:{PASSWORD}"))
     assert_fails(table, server.url_for(f"unencrypted:{PASSWORD}", sslmode="require"), "pg_hba.conf")

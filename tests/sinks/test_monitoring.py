@@ -9,7 +9,7 @@ from harness.nodes import until
 from harness.served import Served
 
 # The default of --idle-interval.
-IDLE_SECONDS = 10
+IDLE_SECONDS = 20
 # After so long without a change, a sink counts as idle.
 QUIET_SECONDS = 3
 
@@ -88,6 +88,7 @@ def test_cluster_status_shows_why_a_sink_has_stopped(node, postgres):
         return sink
 
     table.sink(postgres, *flags, code=1)
+    assert shown()["state"] == "stopped"
     assert "refuses the item" in shown()["problem"]
     table.put({"id": "a", "n": 1})
     table.sink(postgres, *flags)

@@ -76,10 +76,12 @@ def test_from_chooses_where_a_new_sink_begins(node, nats, start, expected):
 def test_after_a_gap_it_can_send_what_the_stream_still_has(node, nats):
     table, flags = Table(node, {"id": "sent"}), ["--format", "plain"]
     table.sink(nats, *flags)
+    before_gap = rfc3339(moment())
     with table.gap():
         table.put({"id": "missed"})
     table.put({"id": "kept"})
     assert "--from trim-horizon" in table.sink(nats, *flags, code=1)
+    assert "has all changes only from" in table.sink(nats, *flags, "--copy-again", "--from", before_gap, code=2)
     table.sink(nats, *flags, "--copy-again", "--from", "trim-horizon")
     assert [message["keys"]["id"] for message in nats.messages(table)] == ["sent", "kept"]
 

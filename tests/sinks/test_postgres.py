@@ -20,7 +20,7 @@ def test_columns_have_their_types_and_names_stay_names(node, postgres):
     table.sink(postgres, *flags)
     assert postgres.sql(f'SELECT * FROM "{table}"')[0][:-1] == ("k", Decimal("0.1"), noon, noon, b"\0", None)
     table.verify(postgres)
-    for bad in [{"iso": "now"}, {"at": item["at"] * 1000}, {"none": Decimal("1.5")}, {"text": "\0"}]:
+    for bad in [{"iso": "now"}, {"at": item["at"] * 1_000_000}, {"none": Decimal("1.5")}, {"text": "\0"}]:
         table.put(item | bad)
         assert "refuses the item" in table.sink(postgres, *flags, code=1)
     table.put(item)

@@ -24,7 +24,9 @@ def test_lost_progress_stops_a_sink_and_its_standby(node, destination, start, ca
     lose_progress(destination, table)
     table.put({"id": "later"})
     assert [exit_code(active), exit_code(standby)] == [1, 1]
-    assert capfd.readouterr().err.count(f"has lost the progress of table {table}") == 2
+    # The wording depends on whether a process notices the loss before or after it has become the active one.
+    errors = capfd.readouterr().err.splitlines()
+    assert ["progress" in error and table.name in error for error in errors] == [True, True]
     assert "progress" in table.sink(destination, *plain(destination), code=1)
     assert {"id": "sent"} in destination.items(table)
 

@@ -53,6 +53,17 @@ def test_items_that_are_refused_one_by_one_add_up_across_restarts_and_come_back(
     stop(sink)
 
 
+def test_a_mirror_that_was_broken_for_too_few_items_to_be_noticed_is_refilled(node, mirror, start):
+    table = Table(node, *numbered(REFUSED_MAX - 1, n=1))
+    sink = start([node], table, "--to", mirror.url, *table.on_failure)
+    sink.reaches("FOLLOWING")
+    with refusing_all(mirror, table):
+        table.put(*numbered(REFUSED_MAX - 1, n=2))
+        until("the mirror has lost its outdated rows", lambda: not mirror.items(table))
+    until("the mirror has all items", lambda: table.is_mirrored(mirror))
+    stop(sink)
+
+
 def test_bad_items_between_good_ones_do_not_add_up(node, postgres):
     table = Table(node)
     flags = ["--column", "n:integer", *table.on_failure, "--max-refused", "2"]
@@ -84,6 +95,21 @@ def test_a_new_copy_that_is_refused_leaves_the_mirror_its_rows(node, mirror, sta
         assert len(mirror.items(table)) > 30 - REFUSED_MAX
     until("the mirror has all items", lambda: table.is_mirrored(mirror))
     stop(sink)
+
+
+def test_a_refused_item_costs_no_row_that_refers_to_it(node, postgres):
+    table = Table(node, {"id": "a", "n": 1})
+    table.sink(postgres)
+    postgres.sql(f"""
+        CREATE TABLE {table}_notes (id text REFERENCES {table} ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED);
+        INSERT INTO {table}_notes VALUES ('a')
+    """)
+    with refusing_all(postgres, table):
+        table.put({"id": "a", "n": 2})
+        assert "1 of these were refused" in table.sink(postgres, *table.on_failure)
+    table.retry(postgres)
+    assert table.is_mirrored(postgres)
+    assert postgres.sql(f"SELECT id FROM {table}_notes") == [("a",)]
 
 
 def test_a_retry_writes_the_present_version_with_the_saved_options(node, mirror):
@@ -147,6 +173,25 @@ def test_nats_gets_refused_messages_only_on_request_and_whole(node, nats):
         result = node.json("sink", "retry", table, "--to", nats.url, *table.on_failure)
         assert result == {"tables": [{"table": table.name, "stillRefused": 0}]}
         assert [message["newImage"] for message in nats.messages(table)] == versions
+
+
+def test_a_retry_goes_by_saved_names_where_postgres_could_not_have_the_own_ones(node, postgres):
+    table, name = Table(node, keys=[("xmin", "S")], name=new_name().ljust(70, "x")), new_name()
+    words = ["sink", f"{table}={name}", "--to", postgres.url, "--rename", "xmin=id", "--until-idle", *table.on_failure]
+    node.run(*words)
+    with refusing_all(postgres, name):
+        table.put({"xmin": "a"})
+        node.run(*words)
+    table.retry(postgres)
+    assert postgres.items(name) == [{"id": "a"}]
+
+
+def test_a_retry_does_not_wait_for_a_broken_destination(node, postgres):
+    table = Table(node)
+    table.sink(postgres, *table.on_failure)
+    table.put(*numbered(2 * REFUSED_MAX))
+    with refusing_all(postgres, table):
+        assert "in a row" in table.retry(postgres, code=1)
 
 
 def test_a_retry_begins_no_sink(node, postgres):

@@ -24,7 +24,7 @@ def test_tables_and_attributes_are_renamed_or_left_out(node, destination):
     sink_as(name, table, destination, *flags)
     expected = [{"id": "changed", "version": 2, "nested": {"email": "stays"}}, {"id": "copied", "version": 1}]
     assert by_id(destination.items(name)) == expected
-    said = table.sink(destination, *plain(destination), code=2)
+    said = sink_as(new_name(), table, destination, *plain(destination), code=2)
     assert f"{table}={name} --omit 'email' --rename '_version=version'" in said
 
 
@@ -76,6 +76,8 @@ def test_an_omitted_attribute_is_in_no_message_and_no_failure(node, nats):
         (["--rename", "n=id"], "would replace the key"),
         (["--rename", "a=c", "--rename", "b=c"], "the same name"),
         (["--rename", "a=b", "--omit", "a"], "both renamed and left out"),
+        (["--rename", "a=b", "--column", "a:text"], "always be NULL"),
+        (["--omit", "a", "--column", "a:text"], "always be NULL"),
         (["--rename", "id=xmin"], "reserves"),
         (["--from", "latest"], "only for NATS"),
     ],
