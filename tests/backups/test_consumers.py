@@ -2,8 +2,11 @@
 
 import collections
 
+import pytest
+from harness.holes import MISSING, ArchivingNode
 from service import by_user, names, now, users_of
-from watertable.client import Client, Transaction
+from test_holes import Incident
+from watertable.client import Client, Transaction, errors
 
 READ = names("read", 10)
 UNREAD = names("unread", 10)
@@ -93,3 +96,10 @@ def test_a_consumer_with_transactions_counts_each_change_exactly_once(new_site):
     rewound.run("restore", "--all", "--with-triggers", "--from", source, "--time", earlier)
     assert rewound.users("counts") == READ
     assert count_changes(rewound) == dict.fromkeys(READ + UNREAD, 1)
+
+
+def test_a_program_is_told_of_a_hole_in_the_archive(tmp_path):
+    with ArchivingNode(tmp_path) as node:
+        incident = Incident(node, "middle")
+        with incident.hole(), Client(node.address) as client, pytest.raises(errors.Rejected, match=MISSING):
+            client.table("users").process("reader", lambda _: None, until_idle=True)

@@ -42,8 +42,8 @@ func failureOf(err error, isUnsent bool) *failure {
 
 func (f *failure) isRejection() bool {
 	switch f.code {
-	case codes.AlreadyExists, codes.FailedPrecondition, codes.InvalidArgument, codes.NotFound, codes.OutOfRange,
-		codes.PermissionDenied, codes.Unauthenticated, codes.Unimplemented:
+	case codes.AlreadyExists, codes.DataLoss, codes.FailedPrecondition, codes.InvalidArgument, codes.NotFound,
+		codes.OutOfRange, codes.PermissionDenied, codes.Unauthenticated, codes.Unimplemented:
 		return true
 	}
 	return false

@@ -10,6 +10,7 @@ from ._streams import Reply
 
 _REJECTIONS = {
     "ALREADY_EXISTS",
+    "DATA_LOSS",
     "FAILED_PRECONDITION",
     "INVALID_ARGUMENT",
     "NOT_FOUND",

@@ -10,6 +10,7 @@ export type Intent = "read" | "write" | "once";
 
 const REJECTIONS = [
     status.ALREADY_EXISTS,
+    status.DATA_LOSS,
     status.FAILED_PRECONDITION,
     status.INVALID_ARGUMENT,
     status.NOT_FOUND,
