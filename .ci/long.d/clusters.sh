@@ -40,6 +40,7 @@ run_upgrade() {
     for release in 0.3 0.4; do
         part "upgrade of a copy from $release" tests/upgrade/copies "$release" --program "$programs/watertable"
     done
+    run_extra_suite sinks/upgrade
 }
 
 run_growth() {

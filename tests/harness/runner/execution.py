@@ -13,7 +13,7 @@ from harness.nodes import Failure
 
 DEADLINE_SECONDS = 600
 # The user's variables that reach the tests. All others stay out: they may name keys, endpoints or a proxy.
-PASSED_ON = ("PATH", "UNDO_SEEDS", "ALL_LOOKS")
+PASSED_ON = ("PATH", "UNDO_SEEDS", "SINK_SEEDS", "ALL_LOOKS")
 VARIABLES = {
     "LANG": "C.UTF-8",
     "PYTHONDONTWRITEBYTECODE": "1",
