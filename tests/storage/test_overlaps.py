@@ -9,6 +9,7 @@ from damage import (
     fill,
     findings,
     put_all,
+    quarantined,
     random_items,
     stop,
     stopped,
@@ -76,6 +77,24 @@ def test_overlapping_damage_in_different_items_is_repaired(tmp_path):
         wait_for_copies(nodes, "orders", written)
 
 
+def test_damage_in_the_last_items_of_a_file_does_not_cost_the_store(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = fill(nodes, "orders")
+        ids = stored_order(nodes[0])
+        # The states of the partitions follow the last item of each file.
+        for id in ids[100:102]:
+            written = overwrite_in_new_file(nodes, written, [id])
+        with stopped(*nodes):
+            for node, id in zip(nodes, [ids[100], ids[101], ids[-1]], strict=True):
+                damage_item(node, item_with(id, written))
+
+        assert not any(quarantined(node) for node in nodes)
+        nodes[0].run("cluster", "scrub", code=1)
+        for node in nodes:
+            wait_for_repair(node)
+        wait_for_copies(nodes, "orders", written)
+
+
 def test_an_item_without_a_good_copy_is_never_taken_for_deleted(tmp_path):
     with cluster(tmp_path / "nodes") as nodes:
         written, ids = fill_three_files(nodes)
@@ -93,7 +112,7 @@ def test_an_item_without_a_good_copy_is_never_taken_for_deleted(tmp_path):
             # These lie between the keys of the damaged block, but in other files.
             for id in ids[151:165]:
                 assert get(node, item_with(id, written)) == item_with(id, written)
-        with pytest.raises(ClientError, match="ServiceUnavailable"):
+        with pytest.raises(ClientError, match="damaged"):
             get(nodes[0], lost)
 
 
@@ -101,7 +120,7 @@ def test_a_refill_goes_on_after_items_that_no_other_replica_can_read(tmp_path):
     with cluster(tmp_path / "nodes") as nodes:
         *donors, wrong = nodes
         nodes[0].create(WRITTEN, TableName="orders", StreamSpecification=STREAM)
-        large = random_items(300)
+        large = random_items(320)[len(WRITTEN) :]
         put_all(nodes[0], "orders", large)
         written = sorted(WRITTEN + large, key=lambda item: item["id"]["S"])
         wait_for_copies(nodes, "orders", written)
@@ -117,9 +136,11 @@ def test_a_refill_goes_on_after_items_that_no_other_replica_can_read(tmp_path):
             for node in donors:
                 node.kill()
         stop(wrong)
-        with stopped(*nodes):
-            for node in donors:
-                damage_item(node, item_with(ids[20], large))
+        for node in donors:
+            damage_item(node, item_with(ids[20], large))
+        for node in nodes:
+            node.start()
 
+        wrong.wait(lambda: wrong.get("/ready")[0] == 200)
         wrong.wait(lambda: metric(wrong, "storage_refilled_bytes_total") > 200 * 1000)
         wrong.wait(lambda: "its items are damaged there, too" in wrong.log())

@@ -71,7 +71,7 @@ impl GetReadableItems {
         present_index()?;
         let page = store.repair().readable_items(&self.range, PAGE_BYTES);
         let ItemPage { items, end } = page.map_err(Error::unreadable_items)?;
-        Ok(Page { index: present_index()?, end, items })
+        Ok(Page { index: present_index()?, end, items, is_from_damaged_files: true })
     }
 }
 
@@ -177,7 +177,7 @@ async fn fill_page(
             }
         }
     }
-    let Page { index, end, items } = union(pages);
+    let Page { index, end, items, .. } = union(pages);
     refill::wait_until_applied(&replica, index).await?;
     let is_done = on_store(node, move |store| store.fill_copy(&items)).await?;
     if is_done { Ok(end) } else { Err(STORE_CHANGED.to_owned()) }
@@ -193,7 +193,7 @@ fn union(pages: Vec<Page>) -> Page {
             items.entry(key).or_insert(value);
         }
     }
-    Page { index, end, items: items.into_iter().collect() }
+    Page { index, end, items: items.into_iter().collect(), is_from_damaged_files: true }
 }
 
 /// How many keys a partition has in a space, by its state. `None`: the space has no count.
@@ -248,7 +248,7 @@ mod tests {
 
     fn page(index: u64, end: Option<&'static str>, keys: &[&'static str]) -> Page {
         let items = keys.iter().map(|key| (Bytes::from(*key), Bytes::new())).collect();
-        Page { index, end: end.map(Bytes::from), items }
+        Page { index, end: end.map(Bytes::from), items, is_from_damaged_files: true }
     }
 
     #[test]
@@ -258,7 +258,7 @@ mod tests {
             page(9, Some("m"), &["b", "c"]),
             page(8, Some("x"), &["m"]),
         ];
-        let Page { index, end, items } = union(pages);
+        let Page { index, end, items, .. } = union(pages);
         assert_eq!((index, end), (9, Some("m".into())));
         assert_eq!(items, page(0, None, &["a", "b", "c"]).items);
     }

@@ -25,7 +25,7 @@ use watertable_core::{
     partition::{Span, all_ranges},
 };
 use watertable_raft::{PartitionState, read_partition_state};
-use watertable_storage::{Items, ItemsView, next_key};
+use watertable_storage::{Items, ItemsView, Repair, next_key};
 
 use super::{FETCH_TIMEOUT, donors, intersection, items::on_store, parts_in, wake_everywhere};
 use crate::node::{
@@ -64,6 +64,8 @@ pub(crate) struct Page {
     /// The page covers the requested range up to here.
     pub(super) end: Option<Bytes>,
     pub(super) items: Vec<(Bytes, Bytes)>,
+    /// Whether the sender is going to replace the files that it has read.
+    pub(super) is_from_damaged_files: bool,
 }
 
 /// Why no other replica has sent a page.
@@ -147,7 +149,8 @@ impl GetStoredItems {
             (_, Some((last, _))) => Some(next_key(last)),
             (_, None) => return end_of_damage(store, &from).map(StoredItems::DamagedUntil),
         };
-        Ok(StoredItems::Page(Page { index, end, items }))
+        let is_from_damaged_files = store.repair().has_damaged_files();
+        Ok(StoredItems::Page(Page { index, end, items, is_from_damaged_files }))
     }
 }
 
@@ -179,16 +182,55 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
     result
 }
 
-/// Checks that other replicas can send all items of some ranges of a partition.
+/// Checks that other replicas can send all items of some coming holes of a partition.
+///
+/// A donor that is damaged itself may be about to switch to new files with a hole in the same range, because a hole is wider than its
+/// damage. Each of the two nodes would then rely on the other. So the items of such a donor go into the store's copy at once.
 pub(super) async fn check_donors(node: &Node, group: GroupId, ranges: &[Span]) -> Result<(), NoPage> {
+    if ranges.is_empty() {
+        return Ok(());
+    }
+    // A replica that is behind is no donor. It may need a snapshot to catch up, and a store with holes cannot send one.
+    let min_index = own_index(node, group).await?;
     for range in ranges {
         let mut rest = Some(range.clone());
         while let Some(range) = rest {
-            let page = fetch(node, group, GetStoredItems { range: range.clone(), min_index: 0 }).await?;
-            rest = remainder(range, page.end);
+            let page = fetch(node, group, GetStoredItems { range: range.clone(), min_index }).await?;
+            // A replica that is behind cannot take a page. But no other node relies on it.
+            let must_take =
+                page.is_from_damaged_files && min_index > 0 && reaches(node, group, page.index).await?;
+            let end = if must_take { copy_page(node, group, &range).await? } else { page.end };
+            rest = remainder(range, end);
         }
     }
     Ok(())
+}
+
+/// Whether this node's replica applies an index soon.
+async fn reaches(node: &Node, group: GroupId, index: u64) -> Result<bool, String> {
+    let replica = running_replica(node, group)?;
+    Ok(wait_until_applied(&replica, index).await.is_ok())
+}
+
+/// Fills the beginning of a coming hole in the store's copy. Returns where the rest begins.
+async fn copy_page(node: &Node, group: GroupId, range: &Span) -> Result<Option<Bytes>, NoPage> {
+    let Page { end, items, .. } = fetch_current_page(node, group, range).await?;
+    let filled = (range.0.clone(), end.clone());
+    let fill = move |store: &dyn Repair| {
+        let is_done = store.fill_copy(&items)?;
+        if is_done {
+            store.close_coming_holes(&[filled]);
+        }
+        Ok(is_done)
+    };
+    if on_store(node, fill).await? { Ok(end) } else { Err(STORE_CHANGED.to_owned().into()) }
+}
+
+/// The index as of which this node's store has a partition's items.
+async fn own_index(node: &Node, group: GroupId) -> Result<u64, String> {
+    let view = node.items().view().map_err(|error| error.to_string())?;
+    let state = node.run_blocking(move || stored_state(&*view, group)).await.flatten();
+    state.map(|state| items_index(&state)).map_err(|error| error.to_string())
 }
 
 /// What is left of a range after a page that ends here.
@@ -244,14 +286,19 @@ async fn refill(node: &Node, group: GroupId, range: Span) -> Result<(), String> 
 
 /// Refills the beginning of a range. Returns where the rest begins.
 async fn refill_page(node: &Node, group: GroupId, range: &Span) -> Result<Option<Bytes>, NoPage> {
-    let replica = running_replica(node, group)?;
-    let min_index = begin_page(node, group, range).await?;
-    let Page { index, end, items } =
-        fetch(node, group, GetStoredItems { range: range.clone(), min_index }).await?;
-    wait_until_applied(&replica, index).await?;
+    let Page { end, items, .. } = fetch_current_page(node, group, range).await?;
     let refilled = (range.0.clone(), end.clone());
     let is_done = on_store(node, move |store| store.finish_refill(&refilled, &items)).await?;
     if is_done { Ok(end) } else { Err(STORE_CHANGED.to_owned().into()) }
+}
+
+/// Steps 1 to 3 for the beginning of a range.
+async fn fetch_current_page(node: &Node, group: GroupId, range: &Span) -> Result<Page, NoPage> {
+    let replica = running_replica(node, group)?;
+    let min_index = begin_page(node, group, range).await?;
+    let page = fetch(node, group, GetStoredItems { range: range.clone(), min_index }).await?;
+    wait_until_applied(&replica, page.index).await?;
+    Ok(page)
 }
 
 pub(super) fn running_replica(node: &Node, group: GroupId) -> Result<Arc<Replica>, String> {
