@@ -75,7 +75,7 @@ def test_cluster_status_shows_each_sink_and_why_it_is_behind(postgres, start, tm
         assert status_with("running")["deliveries"] == []
 
         stop(sink)
-        status_with("not running")
+        until("the lag is unknown", lambda: node.json("cluster", "status")["sinks"][0]["lagMs"] is None)
         table.put({"id": "unsent"})
         until("the lag grows", lambda: status_with("not running")["sinks"][0]["lagMs"] > 1000)
 

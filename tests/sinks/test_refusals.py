@@ -175,6 +175,19 @@ def test_nats_gets_refused_messages_only_on_request_and_whole(node, nats):
         assert [message["newImage"] for message in nats.messages(table)] == versions
 
 
+def test_nats_gets_no_refused_message_from_before_a_new_copy(node, nats):
+    table = Table(node)
+    flags = ["--format", "plain", *table.on_failure]
+    table.sink(nats, *flags)
+    with refusing_all(nats, table):
+        table.put({"id": "gone"})
+        table.sink(nats, *flags)
+    table.delete(id="gone")
+    table.sink(nats, *flags, "--copy-again")
+    table.retry(nats, code=1)
+    assert nats.messages(table) == []
+
+
 def test_a_retry_goes_by_saved_names_where_postgres_could_not_have_the_own_ones(node, postgres):
     table, name = Table(node, keys=[("xmin", "S")], name=new_name().ljust(70, "x")), new_name()
     words = ["sink", f"{table}={name}", "--to", postgres.url, "--rename", "xmin=id", "--until-idle", *table.on_failure]

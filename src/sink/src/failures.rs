@@ -64,6 +64,8 @@ pub(crate) struct Failure {
     pub ids: Vec<String>,
     pub key: Key,
     pub event_id: u128,
+    /// The number of the sink's copy. Version 0.4 has not stored it.
+    pub copy: Option<u32>,
     /// The refused item or message, in JSON.
     pub record: String,
 }
@@ -86,7 +88,10 @@ impl Failures<'_> {
             let (part, later) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
             let mut item = self.key(&if number == 0 { id.clone() } else { format!("{id}#{number:03}") });
             let key = change.key.show(&self.progress.table.key);
-            for (attribute, text) in [("Key", key), ("Error", cause.clone()), ("Record", part.to_owned())] {
+            let copy = self.progress.copy.to_string();
+            for (attribute, text) in
+                [("Key", key), ("Error", cause.clone()), ("Record", part.to_owned()), ("Copy", copy)]
+            {
                 item.insert(name(attribute), AttributeValue::S(text));
             }
             self.client.put_item(self.failure_table, &item, WriteOptions::default()).await?;
@@ -140,7 +145,8 @@ impl Failures<'_> {
         let id = text(SORT_KEY)?;
         let event_id = u128::from_str_radix(id.split(['-', '#']).nth(2)?, 16).ok()?;
         let key = Key::parse(&self.progress.table.key, &text("Key")?)?;
-        Some(Failure { ids: vec![id], key, event_id, record: text("Record")? })
+        let copy = text("Copy").and_then(|copy| copy.parse().ok());
+        Some(Failure { ids: vec![id], key, event_id, copy, record: text("Record")? })
     }
 
     /// How many different items have failures.

@@ -20,6 +20,7 @@ mod address;
 mod buffer;
 mod change;
 mod definition;
+mod deletions;
 mod destination;
 mod failures;
 mod lease;

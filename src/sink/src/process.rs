@@ -87,6 +87,12 @@ pub fn retry_failures<'a>(
         let mut process = Process::new(client, Options { until_idle: true, ..options }, status, now_ms)?;
         process.is_retry = true;
         let saved = process.load_progress().await?;
+        if let Some(progress) = saved.iter().find(|progress| progress.tables > Some(saved.len())) {
+            return Err(Error::Invalid(format!(
+                "the sink of table {} has more tables: name them all, or the mirror could show half a transaction",
+                progress.table.name
+            )));
+        }
         client.describe_table(failure_table).await?;
         failures::prepare(client, failure_table).await?;
         let all = || saved.iter().map(|progress| Failures { client, failure_table, progress });
@@ -173,6 +179,14 @@ impl<'a> Process<'a> {
                     (why, REFUSING_DELAY_MAX.min(delay * 2))
                 }
                 Err(Error::Unavailable(why)) => (why, RETRY_DELAY),
+                Err(Error::Stopped(why))
+                    if !self.is_retry && self.passes.lock().await.abandon_if_retrying() =>
+                {
+                    (
+                        format!("the failure table's items are not tried again until the next start: {why}"),
+                        RETRY_DELAY,
+                    )
+                }
                 Err(error) => return Err(error),
             };
             delay = next_delay;

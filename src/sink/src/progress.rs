@@ -28,6 +28,9 @@ pub(crate) struct Progress {
     /// In NATS: the stream that has stored the last message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
+    /// In PostgreSQL: how many tables the sink commits together, if there are several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tables: Option<usize>,
     /// The copy that is due, if a session has decided on one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<DueCopy>,
@@ -61,6 +64,7 @@ impl Progress {
             resolved_ms: None,
             witness: 0,
             stream: None,
+            tables: None,
             due: None,
             sentinels: Vec::new(),
             refused: Vec::new(),

@@ -20,6 +20,7 @@ use crate::{
     Error,
     change::{Change, Converter, Key},
     failures::{Failure, Failures},
+    progress::Progress,
 };
 
 /// The failures in a page. Their items may have grown to 400 KB each, so the bytes are counted, too.
@@ -60,8 +61,10 @@ impl Schedule {
 #[derive(Default)]
 pub(crate) struct Passes {
     pending: BTreeMap<usize, Pass>,
-    /// Whether the access key lacks the rights. A key that was made for version 0.4 may only write to the failure table.
+    /// Whether no pass is made any more, because one has failed, or the access key lacks the rights. A key that was made for version 0.4 may only write to the failure table.
     is_denied: bool,
+    /// Whether failures were read that are not committed yet.
+    is_retrying: bool,
 }
 
 #[derive(Default)]
@@ -120,6 +123,13 @@ impl Passes {
         None
     }
 
+    /// Ends all passes for good if a retry may be why a session has failed, and returns whether it may. PostgreSQL checks deferred
+    /// constraints only at the commit, where it does not say which row is at fault.
+    pub(crate) fn abandon_if_retrying(&mut self) -> bool {
+        self.is_denied |= self.is_retrying;
+        std::mem::take(&mut self.is_retrying)
+    }
+
     pub(crate) fn is_pending(&self) -> bool {
         !self.is_denied && !self.pending.is_empty()
     }
@@ -156,7 +166,10 @@ impl Passes {
         let Some(pass) = self.pending.get(&table).filter(|_| !self.is_denied) else { return Ok(None) };
         let read = failures.read(pass.after.as_deref(), PAGE_COUNT_MAX, PAGE_BYTES_MAX).await;
         let Some((found, has_more)) = self.unless_denied(read)? else { return Ok(None) };
-        let Some(converter) = mirror else { return Ok(Some(page_of_messages(found, has_more))) };
+        let Some(converter) = mirror else {
+            return Ok(Some(page_of_messages(found, has_more, failures.progress)));
+        };
+        self.is_retrying |= !found.is_empty();
         let page = page_of_items(failures, converter, &found, has_more).await;
         self.unless_denied(page)
     }
@@ -168,6 +181,7 @@ impl Passes {
         failures: Failures<'_>,
         page: Page,
     ) -> Result<(), Error> {
+        self.is_retrying = false;
         let Entry::Occupied(mut pass) = self.pending.entry(table) else {
             unreachable!("a page belongs to a pass")
         };
@@ -188,9 +202,11 @@ fn last_id(failures: &[Failure]) -> Option<String> {
     failures.last()?.ids.last().cloned()
 }
 
-fn page_of_messages(failures: Vec<Failure>, has_more: bool) -> Page {
+fn page_of_messages(failures: Vec<Failure>, has_more: bool, progress: &Progress) -> Page {
     let mut page = Page { next: last_id(&failures).filter(|_| has_more), ..Page::default() };
-    for failure in failures {
+    // Readers have begun anew with the present copy. A message of an earlier copy could bring back an item that is long gone.
+    let is_of_present_copy = |failure: &Failure| failure.copy.unwrap_or(1) == progress.copy;
+    for failure in failures.into_iter().filter(is_of_present_copy) {
         page.add(&failure);
         let change = rewritten(failure.key.clone(), Some(failure.record), failure.event_id);
         page.changes.entry(failure.key).or_default().push(change);

@@ -64,6 +64,7 @@ impl Sentinels {
     ) {
         for change in changes {
             if change.body.is_none() {
+                progress.sentinels.retain(|sentinel| *sentinel != change.key);
                 self.on_deleted();
             } else if progress.sentinels.len() < SENTINELS_MAX && !progress.sentinels.contains(&change.key) {
                 progress.sentinels.push(change.key.clone());
@@ -71,29 +72,40 @@ impl Sentinels {
         }
     }
 
-    /// The sink may have deleted rows.
-    pub(crate) fn on_deleted(&mut self) {
+    /// The end of a copy may have deleted any row of a mirror.
+    pub(crate) fn on_swept(&mut self, progress: &mut Progress) {
+        progress.sentinels.clear();
+        self.on_deleted();
+    }
+
+    fn on_deleted(&mut self) {
         self.has_deleted = true;
         self.is_renewal_due = true;
     }
 
-    /// To be called before a commit. Replaces the sentinels that the sink has deleted.
+    /// To be called before a commit. Replaces the sentinels that the sink has deleted. Returns a table whose mirror was emptied.
     pub(crate) async fn renew(
         &mut self,
         destination: &dyn Destination,
         progress: &mut [Progress],
-    ) -> Result<(), Error> {
-        self.has_deleted = false;
+    ) -> Result<Option<usize>, Error> {
+        let has_deleted = std::mem::take(&mut self.has_deleted);
         if !std::mem::take(&mut self.is_renewal_due) {
-            return Ok(());
+            return Ok(None);
         }
         let found = existing(destination, progress).await?;
+        for (table, found) in found.iter().enumerate() {
+            let has_lost_all = found.is_empty() && !progress[table].sentinels.is_empty();
+            if has_lost_all && !(has_deleted && destination.deletions_cascade_to(table).await?) {
+                return Ok(Some(table));
+            }
+        }
         let renewed = found.into_iter().enumerate().map(async |(table, found)| {
             if found.is_empty() { destination.some_keys(table).await } else { Ok(found) }
         });
         let renewed = try_join_all(renewed).await?;
         progress.iter_mut().zip(renewed).for_each(|(progress, keys)| progress.sentinels = keys);
-        Ok(())
+        Ok(None)
     }
 }
 

@@ -253,9 +253,13 @@ impl Session<'_> {
         let Process { client, options, status, reporter, .. } = self.process;
         let retries = self.read_failures(saved).await?;
         let mut consumers = Consumers::new(options.idle_interval / 2);
+        let committed_together =
+            Some(saved.len()).filter(|count| *count > 1 && options.address.kind.is_transactional());
         let mut progress = Vec::new();
         for (at, saved) in saved.iter().enumerate() {
-            progress.push(self.join(&mut consumers, at, saved).await?);
+            let mut joined = self.join(&mut consumers, at, saved).await?;
+            joined.tables = committed_together;
+            progress.push(joined);
         }
         let is_copying = progress.iter().any(|progress| progress.resolved_ms.is_none());
         let cause = saved.iter().find_map(|progress| Some(progress.due.as_ref()?.cause.clone()));

@@ -88,15 +88,17 @@ pub fn verify<'a>(
     client: &'a Client,
     address: &'a Address,
     name: &'a TableName,
+    mirror_name: Option<&'a TableName>,
     on_progress: &'a dyn Fn(&Comparison),
 ) -> LocalBoxFuture<'a, Result<Comparison, Error>> {
-    Box::pin(compare(client, address, name, on_progress))
+    Box::pin(compare(client, address, name, mirror_name, on_progress))
 }
 
 async fn compare(
     client: &Client,
     address: &Address,
     name: &TableName,
+    mirror_name: Option<&TableName>,
     on_progress: &dyn Fn(&Comparison),
 ) -> Result<Comparison, Error> {
     let mirror = &*destination::open_mirror(address).await?;
@@ -104,6 +106,12 @@ async fn compare(
     let progress = mirror.progress(&described).await?;
     let table =
         &progress.ok_or_else(|| Error::Stopped(format!("{address} has no mirror of table {name}")))?.table;
+    if let Some(other) = mirror_name.filter(|given| given.as_str() != table.target_name()) {
+        return Err(Error::Invalid(format!(
+            "the mirror of table {name} is {}, and not {other}",
+            table.target_name()
+        )));
+    }
     if table.key != described.key {
         return Err(source::diverged(name));
     }

@@ -13,6 +13,7 @@ use crate::{
     Error, Kind, Options, Phase, Status,
     buffer::{Checkpoint, Step},
     change::{Change, Key},
+    deletions::Deletions,
     destination::{Destination, Written},
     failures::Failures,
     progress::{DueCopy, Progress},
@@ -53,6 +54,7 @@ pub(crate) struct Writer<'a> {
     refusals: Vec<Refusals>,
     /// The failures that are tried again once the sink has caught up.
     retries: Vec<Option<Page>>,
+    deletions: Vec<Deletions>,
     sentinels: Sentinels,
     has_uncommitted: bool,
     /// When the last commit was that had caught up.
@@ -77,6 +79,7 @@ impl<'a> Writer<'a> {
             status,
             destination,
             refusals: progress.iter().map(|progress| Refusals::new(is_mirror, &progress.refused)).collect(),
+            deletions: progress.iter().map(|_| Deletions::default()).collect(),
             progress,
             committed,
             retries,
@@ -108,6 +111,12 @@ impl<'a> Writer<'a> {
         for (table, changes) in changes.into_iter().enumerate() {
             self.write_all(table, changes).await?;
         }
+        if commit.is_some() || self.holds_too_much() || self.deletions.iter().any(Deletions::is_full) {
+            for table in 0..self.progress.len() {
+                let deletions = self.deletions[table].take();
+                self.write_judged(table, &deletions).await?;
+            }
+        }
         let must_decide = is_caught_up || self.holds_too_much();
         let options = self.options;
         match (&options.failure_table, self.refusing_table()) {
@@ -126,7 +135,13 @@ impl<'a> Writer<'a> {
         }
         let is_commit_due = self.is_commit_due(&checkpoints, is_caught_up);
         if is_commit_due {
-            self.commit(&checkpoints, is_caught_up).await?;
+            self.prepare_commit(&checkpoints).await?;
+            if self.is_mirror()
+                && let Some(table) = self.sentinels.renew(self.destination, &mut self.progress).await?
+            {
+                return Ok(Executed::Emptied(table));
+            }
+            self.commit(is_caught_up).await?;
         }
         self.show_progress(&checkpoints, is_caught_up);
         Ok(if is_commit_due { Executed::Committed } else { Executed::Deferred })
@@ -145,15 +160,24 @@ impl<'a> Writer<'a> {
         if let Some(page) = self.retries[table].as_mut().filter(|_| self.options.address.kind.is_mirror()) {
             changes.iter().for_each(|change| page.on_superseded(&change.key));
         }
-        for part in parts(&changes) {
-            let written = self.destination.write(table, &self.progress[table], part).await?;
-            self.on_written(table, part, &written);
-            self.refusals[table].on_written(part, written.refusals);
+        if self.options.address.kind.is_transactional() {
+            changes = self.deletions[table].hold_back(changes);
         }
+        self.write_judged(table, &changes).await?;
         self.status.send_modify(|status| {
             status.tables[table].copied += copied;
             status.tables[table].changes += count - copied;
         });
+        Ok(())
+    }
+
+    /// Writes changes whose refusals tell whether the destination is broken.
+    async fn write_judged(&mut self, table: usize, changes: &[Change]) -> Result<(), Error> {
+        for part in parts(changes) {
+            let written = self.destination.write(table, &self.progress[table], part).await?;
+            self.on_written(table, part, &written);
+            self.refusals[table].on_written(part, written.refusals);
+        }
         Ok(())
     }
 
@@ -301,20 +325,22 @@ impl<'a> Writer<'a> {
         self.has_uncommitted || ends_copy || !is_caught_up || is_time
     }
 
-    async fn commit(&mut self, checkpoints: &[Checkpoint], is_caught_up: bool) -> Result<(), Error> {
+    /// Ends the copies that are complete, and moves the progress to the checkpoints.
+    async fn prepare_commit(&mut self, checkpoints: &[Checkpoint]) -> Result<(), Error> {
         self.note_activity(true);
         for (table, (progress, checkpoint)) in self.progress.iter_mut().zip(checkpoints).enumerate() {
             if ends_copy(progress, checkpoint) {
                 self.destination.end_copy(table, progress).await?;
-                self.sentinels.on_deleted();
+                self.sentinels.on_swept(progress);
             }
             progress.position = Some(checkpoint.position.clone());
             progress.resolved_ms = checkpoint.resolved_ms;
             progress.refused = self.refusals[table].saved_streak();
         }
-        if self.is_mirror() {
-            self.sentinels.renew(self.destination, &mut self.progress).await?;
-        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, is_caught_up: bool) -> Result<(), Error> {
         self.destination.commit(&self.progress).await?;
         self.committed.clone_from(&self.progress);
         self.has_uncommitted = false;

@@ -251,6 +251,7 @@ def sinks():
         part("postgres", "postgres"),
         part("progress", "postgres", "nats-server"),
         part("refusals", "postgres", "nats-server"),
+        part("references", "postgres"),
         part("shapes", "postgres", "nats-server"),
         Unit(
             "sinks/upgrade",

@@ -110,7 +110,7 @@ enum Command {
     ///
     /// A running sink does the work. If none runs, this command catches up as the sink, with the options that the sink has saved.
     #[command(
-        after_help = "Example:\n  watertable sink retry orders --to postgres://me@localhost/shop --on-failure table:refused"
+        after_help = "Example:\n  watertable sink retry customers orders --to postgres://me@localhost/shop --on-failure table:refused"
     )]
     Retry {
         #[command(flatten)]
@@ -433,9 +433,9 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
     let client = global.client()?;
     let mut documents = Vec::new();
     let mut complaints = Vec::new();
-    for (table, _) in ends.tables(&Selection::default())? {
+    for (table, selection) in ends.tables(&Selection::default())? {
         let bar = progress(global.output, 0, "comparing: {human_pos} items read");
-        let compared = sink::verify(&client, &address, &table, &|compared| {
+        let compared = sink::verify(&client, &address, &table, selection.target_name.as_ref(), &|compared| {
             bar.set_position(compared.table_items + compared.mirror_items)
         })
         .await;

@@ -172,6 +172,12 @@ impl Destination for Postgres<'_> {
         Ok(self.connection.client.query_one(query, &[relation]).await?.try_get(0)?)
     }
 
+    async fn deletions_cascade_to(&self, table: usize) -> Result<bool, Error> {
+        let query = "SELECT EXISTS (SELECT FROM pg_constraint WHERE confdeltype = 'c' AND conrelid = to_regclass($1))";
+        let relation = &self.statements[table].relation;
+        Ok(self.connection.client.query_one(query, &[relation]).await?.try_get(0)?)
+    }
+
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
         let Connection { client, schema, .. } = &self.connection;
         for table in self.tables {

@@ -37,12 +37,15 @@ pub(super) fn among(consumers: &[Consumer], now_ms: u64) -> Vec<Sink> {
         let unread_ms = shards.all(|shard| shard.lag_millis.is_some()).then_some(consumer.lag_millis);
         // A sink acknowledges records before it has written them, and reports if it falls behind with that.
         let unwritten_ms = report.behind_since_millis.map(|since_ms| now_ms.saturating_sub(since_ms));
+        let is_running = !consumer.members.is_empty();
+        // A sink that was killed may have acknowledged records that it has neither written nor reported.
+        let lag_ms = unread_ms.max(unwritten_ms).filter(|lag_ms| is_running || *lag_ms > 0);
         Some(Sink {
             table: consumer.table_name.clone(),
             destination: report.destination.clone(),
             consumer: consumer.name.clone(),
-            is_running: !consumer.members.is_empty(),
-            lag_ms: unread_ms.max(unwritten_ms),
+            is_running,
+            lag_ms,
             problem: report.problem.clone(),
         })
     };

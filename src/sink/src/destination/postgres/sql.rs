@@ -209,11 +209,24 @@ impl Statements {
 /// Gives a mirror the columns of a new copy.
 pub(super) fn alter_columns(relation: &str, before: &Table, after: &Table) -> String {
     let [before, after] = [before, after].map(|table| &table.selection.columns);
-    let dropped = before.iter().filter(|column| !after.contains(column));
-    let dropped = dropped.map(|column| format!("DROP IF EXISTS {}", identifier(&column.name)));
-    let added = after.iter().filter(|column| !before.contains(column));
-    let added = added.map(|column| format!("ADD {} {}", identifier(&column.name), column.kind()));
-    dropped.chain(added).map(|change| format!("ALTER TABLE {relation} {change}; ")).collect()
+    let mut changes = Vec::new();
+    for old in before {
+        let name = identifier(&old.name);
+        match after.iter().find(|new| new.name == old.name) {
+            None => changes.push(format!("DROP IF EXISTS {name}")),
+            // Dropping the column would also drop the user's indexes and constraints on it.
+            Some(new) if new.kind() != old.kind() => {
+                changes.push(format!("ADD IF NOT EXISTS {name} {}", new.kind()));
+                changes.push(format!("ALTER {name} TYPE {} USING NULL", new.kind()));
+            }
+            Some(_) => {}
+        }
+    }
+    let is_new = |column: &&Column| before.iter().all(|old| old.name != column.name);
+    for column in after.iter().filter(is_new) {
+        changes.push(format!("ADD {} {}", identifier(&column.name), column.kind()));
+    }
+    changes.iter().map(|change| format!("ALTER TABLE {relation} {change}; ")).collect()
 }
 
 /// The keys that a new copy has brought so far. The table exists only within the copy's transaction.

@@ -64,7 +64,13 @@ impl Tls {
         };
         let builder =
             ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match client_identity(address)? {
+        let names_identity = ["sslcert", "sslkey"].iter().any(|name| address.parameters.contains_key(*name));
+        let identity = match client_identity(address) {
+            // The default files may be meant for another server. This server says so if it needs a certificate.
+            Err(_) if !names_identity || mode == SslMode::Disable => None,
+            identity => identity?,
+        };
+        let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => builder.with_no_client_auth(),
         };
