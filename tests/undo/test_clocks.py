@@ -99,10 +99,11 @@ def test_a_time_in_the_span_is_refused_and_the_advice_works(table):
     versions = table.tail("--from", begin, "--until-idle", "--key", '{"id":"a"}')
     assert [record["newImage"]["n"] for record in versions] == [5, 0]
 
-    # The plan prints a command with a fixed end, which must not be refused either.
+    # The plan prints a command with a fixed end, but that end would also select writes that are made after the plan.
     assert table.undo(begin, "--filter", BAD) == {"restored": 1}
     end = re.search(r"--to[= ]'?([^' ]+)", table.report["command"])[1]
-    assert table.undo(begin, "--to", end, "--filter", BAD, "--yes") == {"restored": 1}
+    assert REFUSAL in table.node.run("undo", table.name, "--from", begin, "--to", end, "--yes", code=2)
+    assert table.undo(begin, "--filter", BAD, "--yes") == {"restored": 1}
     assert table.numbers() == GOOD | {"old": 5}
 
 

@@ -52,7 +52,8 @@ pub struct Selection {
 impl Selection {
     /// Errors: `Invalid` if the range begins or ends in a span whose changes have wrong times.
     pub(super) fn check_times(&self, misdated: &MisdatedSpans) -> Result<(), Error> {
-        let ends = [Some(self.from_ms), self.to_ms.map(|to_ms| to_ms.saturating_add(1))];
+        // An end at the span's own last time is refused, too. It would select all changes of the span, even those yet to be made.
+        let ends = [Some(self.from_ms), self.to_ms, self.to_ms.map(|to_ms| to_ms.saturating_add(1))];
         let cut = misdated.iter().find(|span| ends.iter().flatten().any(|end| span.is_cut_by(*end)));
         let Some(span) = cut.filter(|_| !self.by_log_time) else { return Ok(()) };
         let from = label_of(span.from_ms);
