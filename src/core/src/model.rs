@@ -36,6 +36,7 @@ pub mod json;
 pub mod key;
 pub mod limits;
 pub mod lookup;
+pub mod misdated;
 pub mod name;
 pub mod number;
 #[cfg(test)]

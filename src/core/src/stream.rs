@@ -23,7 +23,6 @@
 mod arn;
 mod event;
 mod iterator;
-mod misdated;
 mod record;
 mod resolved;
 mod retention;
@@ -33,7 +32,6 @@ pub mod token;
 pub use arn::{REGION, StreamArn, label_of, table_arn, table_in_arn};
 pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
 pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
-pub use misdated::{MisdatedSpan, MisdatedSpans};
 pub use record::event_id;
 pub use record::{EventName, Record, RecordBuilder};
 pub use resolved::{Coverage, Frontier};

@@ -5,6 +5,9 @@
 //! the name says otherwise. None of these is configurable: a limit becomes a setting only when an operator has proved the
 //! need.
 
+/// The largest clock offset between nodes at which logs are still trimmed, milliseconds. Ours: it protects the retention.
+pub const CLOCK_OFFSET_MS_MAX: u64 = 10_000;
+
 /// Largest item: names plus values, counted as by `Item::size`. DynamoDB's (400 KB).
 pub const ITEM_BYTES_MAX: usize = 409_600;
 

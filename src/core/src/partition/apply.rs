@@ -11,8 +11,9 @@ use super::{
     expiry,
 };
 use crate::{
+    model::misdated::MisdatedSpans,
     model::{Corrupt, StreamViewType, id::Position},
-    stream::{MisdatedSpans, Rollover},
+    stream::Rollover,
 };
 
 /// The catalog forgets a stream soon after its last trim, so the ends of a few shards are enough.

@@ -10,8 +10,7 @@
 
 use std::collections::VecDeque;
 
-/// The largest clock offset between nodes at which logs are still trimmed, milliseconds.
-pub const CLOCK_OFFSET_MS_MAX: u64 = 10_000;
+pub use crate::model::limits::CLOCK_OFFSET_MS_MAX;
 
 /// Entries stamped before this time may be trimmed; `None`: clocks are too far apart to trim anything.
 pub fn cutoff(now_ms: u64, retention_ms: u64, clock_offset_ms: u64) -> Option<u64> {

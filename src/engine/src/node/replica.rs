@@ -30,12 +30,12 @@ use tokio::{
 };
 use watertable_core::{
     catalog::{Catalog, LeaderReport},
+    model::misdated::MisdatedSpan,
     model::{
         HashRange, format,
         id::{NodeId, Position, TableId},
     },
     partition::{Checkpoints, Control, IndexState, Overlay, backfill_expiry, entry, table_range},
-    stream::MisdatedSpan,
 };
 use watertable_log::Log;
 use watertable_raft::{Group, Leadership, PartitionState, PendingProposal, ProposeError, SharedCalls};

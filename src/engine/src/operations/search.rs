@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use watertable_core::{
     delivery::{Filter, mistake_in},
+    model::misdated::MisdatedSpans,
     model::{Corrupt, Item, ItemKey},
     search::{Found, Merge, Order, Selector, Step, Stretch},
-    stream::{Cursor, EventName, MisdatedSpans, Record, ShardId, StreamArn, label_of, token},
+    stream::{Cursor, EventName, Record, ShardId, StreamArn, label_of, token},
 };
 
 use super::{invalid, page_size, streams};

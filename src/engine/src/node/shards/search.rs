@@ -6,9 +6,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{Stream, StreamStatus, Table},
+    model::misdated::{MisdatedSpan, MisdatedSpans},
     model::{format, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     search::{Order, Stretch},
-    stream::{CLOCK_OFFSET_MS_MAX, Cursor, MisdatedSpan, MisdatedSpans, RecordBuilder, Start, StreamArn},
+    stream::{CLOCK_OFFSET_MS_MAX, Cursor, RecordBuilder, Start, StreamArn},
 };
 use watertable_raft::PartitionState;
 

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CLOCK_OFFSET_MS_MAX;
+use super::limits::CLOCK_OFFSET_MS_MAX;
 
 /// How many spans a partition keeps apart.
 const SPANS_MAX: usize = 8;
