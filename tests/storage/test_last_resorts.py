@@ -6,12 +6,10 @@ import subprocess
 
 from damage import (
     BadDisk,
-    damage_item,
     damage_items,
     falsify,
     fill,
     find_in_log,
-    findings,
     flip_bit,
     preferred_leader,
     put_all,
@@ -23,7 +21,6 @@ from damage import (
     wait_for_copies,
     wait_until_applied,
     wait_until_well,
-    without_retries,
 )
 from harness.nodes import until
 from harness.served import PROGRAM, STREAM, Served, cluster, items, run

@@ -48,7 +48,7 @@ def overwrite_in_new_file(nodes, written, ids):
 
 
 def fill_three_files(nodes):
-    """Returns the items, and their keys in the stored order. Items 150, 151 and 152 of that order are in different files."""
+    """Returns the items, and their keys in stored order. Items 150 to 152 of that order are in different files."""
     written = fill(nodes, "orders")
     ids = stored_order(nodes[0])
     # A block of a small file has few items, but many items of the large file lie between those.
@@ -59,6 +59,17 @@ def fill_three_files(nodes):
 
 def get(node, item):
     return without_retries(node).get_item(TableName="orders", Key={"id": item["id"]}).get("Item")
+
+
+def is_readable(node, item):
+    """A read must give the item, or say that it has met damage."""
+    try:
+        assert get(node, item) == item
+    except ClientError as error:
+        if "damaged" not in str(error):
+            raise
+        return False
+    return True
 
 
 def test_overlapping_damage_in_different_items_is_repaired(tmp_path):
@@ -110,8 +121,9 @@ def test_an_item_without_a_good_copy_is_never_taken_for_deleted(tmp_path):
         for node in nodes:
             assert not metric(node, "storage_repairs_total")
             # These lie between the keys of the damaged block, but in other files.
-            for id in ids[151:165]:
-                assert get(node, item_with(id, written)) == item_with(id, written)
+            unreadable = [id for id in ids[151:165] if not is_readable(node, item_with(id, written))]
+            # For one key in a hundred, the Bloom filter of the damaged file cannot rule out a newer value.
+            assert len(unreadable) <= 1
         with pytest.raises(ClientError, match="damaged"):
             get(nodes[0], lost)
 
