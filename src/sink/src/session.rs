@@ -140,7 +140,7 @@ impl Session<'_> {
 
     fn lost_progress(&self, table: &Table) -> Error {
         let address = &self.process.options.address;
-        let cure = match address.kind.is_mirror() {
+        let advice = match address.kind.is_mirror() {
             true => {
                 "If a restore is under way, let it finish. Otherwise delete the mirror. Then start the sink again"
             }
@@ -150,7 +150,7 @@ impl Session<'_> {
             }
         };
         Error::Stopped(format!(
-            "{address} has lost the progress of table {}, although this sink has run before. {cure}",
+            "{address} has lost the progress of table {}, although this sink has run before. {advice}",
             table.name
         ))
     }

@@ -212,7 +212,7 @@ impl<'a> Writer<'a> {
             return Ok(());
         };
         let table = &self.progress[table].table;
-        let cure = match self.is_mirror() {
+        let advice = match self.is_mirror() {
             true if self.holds_too_much() => "Many more are refused: correct them and give --copy-again",
             true => "Correct the item and start again",
             false => "Raise the limit and start again",
@@ -224,7 +224,7 @@ impl<'a> Writer<'a> {
             Kind::Nats => "",
         };
         Err(Error::Stopped(format!(
-            "{} refuses the item {} of table {}: {cause}. {cure}, or give --on-failure table:NAME{options_for_items}",
+            "{} refuses the item {} of table {}: {cause}. {advice}, or give --on-failure table:NAME{options_for_items}",
             self.options.address,
             change.key.show(&table.key),
             table.name

@@ -10,7 +10,7 @@ use crate::model::{AttributeName, Corrupt, codec, lookup::Entries};
 /// An attribute that the selected changes have altered. Values are encoded, and absent where the item lacks the attribute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlteredAttribute {
-    /// Its name.
+    /// The attribute's name.
     pub name: String,
     /// Its value before the first selected change that altered it.
     pub before: Option<Bytes>,

@@ -282,7 +282,8 @@ impl Destination for OpenSearch<'_> {
     }
 
     async fn some_keys(&self, table: usize) -> Result<Vec<Key>, Error> {
-        let (api, table) = (&self.leases.store, &self.tables[table]);
+        let api = &self.leases.store;
+        let table = &self.tables[table];
         api.refresh(table).await?;
         let first =
             json!({ "size": SENTINELS_MAX, "_source": false, "sort": ["_doc"], "track_total_hits": false });

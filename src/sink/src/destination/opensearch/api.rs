@@ -58,7 +58,7 @@ impl Api {
         let is_name = address
             .path
             .bytes()
-            .all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || b"_-.".contains(&it));
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_-.".contains(&byte));
         if !is_name || address.hosts.contains(',') {
             let why = "the URL has one host, and a prefix for indexes of small letters, digits and _-.";
             return Err(Error::Invalid(why.to_owned()));
@@ -133,7 +133,7 @@ impl Api {
         Ok(self
             .get(&format!("{index}/_mapping"))
             .await?
-            .map(|it| it[&index]["mappings"]["_meta"]["watertable"].clone()))
+            .map(|answer| answer[&index]["mappings"]["_meta"]["watertable"].clone()))
     }
 
     /// The [`Progress::witness`]: it changes when the index is restored from a snapshot.
