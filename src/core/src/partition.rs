@@ -106,7 +106,7 @@ pub use range::{
 };
 pub use read::{Fetch, Page, PageLimits, ProjectedItem, Select, find, get, page};
 pub use readers::{Checkpoint, Checkpoints, ReaderId, lane_of};
-pub use split::{Birth, Recount, Seal, recount};
+pub use split::{Birth, Recount, Seal, Share, recount};
 pub use stored::stored_item;
 pub use traces::{Traces, decided_about_ms};
 pub use transaction::{

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Birth, Checkpoints, IndexSize, IndexState, RecentCalls, Seal,
+    Birth, Checkpoints, IndexSize, IndexState, RecentCalls, Seal, Share,
     entry::{Body, Changes, Control, Entry, Offload, Offset},
     expiry,
 };
@@ -67,6 +67,9 @@ pub struct State {
     /// Whether its sizes still rest on the estimate made at its birth.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_estimated: bool,
+    /// Present if that estimate was a share of exact sizes. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<Arc<Share>>,
     /// The id of the cluster in which the table was deleted. Since format 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_in: Option<String>,

@@ -70,6 +70,27 @@ pub struct Recount {
     local_indexes: BTreeMap<u8, IndexSize>,
 }
 
+impl Recount {
+    /// What it adds to the number of keys in a space, modulo 2^64.
+    pub fn added_keys(&self, space: Space) -> u64 {
+        match space {
+            Space::Items => self.items.items,
+            Space::Local(number) => self.local_indexes.get(&number).map_or(0, |size| size.items),
+            Space::Locks | Space::Expiry | Space::Decisions | Space::Collections => 0,
+        }
+    }
+}
+
+/// Says that a child's estimated sizes were a share of exact sizes. The errors of all children's estimates then add up to zero.
+/// A repair uses that to prove that a child is complete which has not been able to count its items.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// The hashes of the parent.
+    pub parent: HashRange,
+    /// The error of the child's estimate, once the child has counted.
+    pub correction: Option<Recount>,
+}
+
 impl State {
     /// Applies [`Control::Split`](super::Control::Split).
     pub(super) fn seal(&mut self, index: u64, now_ms: u64, cuts: Vec<u64>, readers: &Checkpoints) {
@@ -124,6 +145,7 @@ impl State {
             indexing,
             birth: Some(Birth { index: at.index, stream_ms: self.newest_stream_ms }),
             is_estimated: true,
+            share: (!self.is_estimated).then(|| Arc::new(Share { parent, correction: None })),
             deleted_in: self.deleted_in.clone(),
             ..Self::default()
         };
@@ -133,6 +155,9 @@ impl State {
     /// Applies [`Control::Recount`](super::Control::Recount). Two leaders may have counted: only the first one counts.
     pub(super) fn correct_sizes(&mut self, recount: Recount) {
         if std::mem::take(&mut self.is_estimated) {
+            if let Some(share) = &mut self.share {
+                Arc::make_mut(share).correction = Some(recount.clone());
+            }
             self.items = self.items.wrapping_add(recount.items.items);
             self.bytes = self.bytes.wrapping_add(recount.items.bytes);
             for (number, more) in recount.local_indexes {

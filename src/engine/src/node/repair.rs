@@ -13,6 +13,7 @@
 //!
 //! The replicas keep running meanwhile. They vote and apply entries, for as long as the damaged files take writes.
 
+mod counts;
 pub(super) mod entries;
 mod followers;
 mod items;

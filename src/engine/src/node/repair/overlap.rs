@@ -6,14 +6,10 @@
 //!
 //! An item that no replica can read would be missing without notice. So the copy is accepted only on evidence:
 //!
-//! - A partition counts its items, its locks and the entries of its local indexes. The copy must have exactly so many.
+//! - A partition counts its items, its locks and the entries of its local indexes. The copy must have exactly so many (`counts`).
 //! - The other spaces have no count. There, every replica must have sent what it can read.
 
-use std::{
-    collections::BTreeMap,
-    ops::{Bound, ControlFlow},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,11 +19,12 @@ use watertable_core::{
     model::id::GroupId,
     partition::{Space, Span, range_of},
 };
-use watertable_raft::PartitionState;
 use watertable_storage::{ItemPage, Items, ItemsView};
 
 use super::{
-    FETCH_TIMEOUT, RETRY_PAUSE, intersection,
+    FETCH_TIMEOUT, RETRY_PAUSE,
+    counts::{Proof, is_counted},
+    intersection,
     items::on_store,
     refill::{self, NoPage, PAGE_BYTES, Page, STORE_CHANGED},
     wake_everywhere,
@@ -100,18 +97,22 @@ impl Backoff {
 
 /// Makes sure that each coming hole of the store's copy can be refilled, or else is filled now. Errors: why one is neither.
 pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Backoff) -> Result<(), String> {
+    let mut filled = Vec::new();
     for owner in refill::owners(node).await.map_err(|error| error.to_string())? {
         for space in Space::all() {
-            let own = range_of(space, owner.table, owner.range);
-            let parts: Vec<Span> = holes.iter().filter_map(|hole| intersection(&own, hole)).collect();
+            let mut parts = parts_in_space(&owner, space, holes);
+            parts.retain(|part| !filled.contains(part));
             let secured = match refill::check_donors(node, owner.group, &parts).await {
-                Ok(()) => Ok(()),
+                Ok(()) => Ok(Vec::new()),
                 Err(NoPage { reason, damage_ends }) if damage_ends.is_empty() => Err(reason),
-                Err(_) => fill(node, &owner, space, parts, backoff).await,
+                Err(_) => fill(node, &owner, space, holes, backoff).await,
             };
-            if let Err(reason) = secured {
-                wake_everywhere(node, vec![owner.group]);
-                return Err(format!("partition {}: {reason}", owner.group));
+            match secured {
+                Ok(parts) => filled.extend(parts),
+                Err(reason) => {
+                    wake_everywhere(node, vec![owner.group]);
+                    return Err(format!("partition {}: {reason}", owner.group));
+                }
             }
         }
     }
@@ -119,23 +120,43 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
     Ok(())
 }
 
-/// Fills all coming holes in one space of a partition, and ends them.
+/// The parts of some holes that lie in one space of a partition.
+fn parts_in_space(partition: &Partition, space: Space, holes: &[Span]) -> Vec<Span> {
+    let own = range_of(space, partition.table, partition.range);
+    holes.iter().filter_map(|hole| intersection(&own, hole)).collect()
+}
+
+/// Fills all coming holes in one space of a partition, and of the siblings that are counted with it. Ends and returns those holes.
 async fn fill(
     node: &Node,
     owner: &Partition,
     space: Space,
-    holes: Vec<Span>,
+    holes: &[Span],
     backoff: &mut Backoff,
-) -> Result<(), String> {
+) -> Result<Vec<Span>, String> {
     backoff.check()?;
-    for hole in &holes {
-        let mut rest = Some(hole.clone());
-        while let Some(range) = rest {
-            let end = fill_page(node, owner, space, &range).await?;
-            rest = refill::remainder(range, end);
+    let partitions = with_proof(node, owner, space, |proof, _| Ok(proof.partitions)).await?;
+    let mut filled = Vec::new();
+    for partition in &partitions {
+        for hole in parts_in_space(partition, space, holes) {
+            let mut rest = Some(hole.clone());
+            while let Some(range) = rest {
+                let end = fill_page(node, partition, space, &range).await?;
+                rest = refill::remainder(range, end);
+            }
+            filled.push(hole);
         }
     }
-    if let Err(reason) = check_count(node, owner, space).await {
+    let check = move |proof: Proof, copy: &dyn ItemsView| {
+        // A sibling that has counted meanwhile is no longer in the proof, so nothing would show that its holes are filled.
+        let groups =
+            |partitions: &[Partition]| Vec::from_iter(partitions.iter().map(|partition| partition.group));
+        if groups(&proof.partitions) != groups(&partitions) {
+            return Err(STORE_CHANGED.to_owned());
+        }
+        proof.check(copy, space)
+    };
+    if let Err(reason) = with_proof(node, owner, space, check).await {
         backoff.on_incomplete(&reason);
         return Err(reason);
     }
@@ -145,8 +166,8 @@ async fn fill(
         "gathered the items of a range in which all replicas are damaged"
     );
     on_store(node, move |store| {
-        store.close_coming_holes(&holes);
-        Ok(())
+        store.close_coming_holes(&filled);
+        Ok(filled)
     })
     .await
 }
@@ -196,50 +217,27 @@ fn union(pages: Vec<Page>) -> Page {
     Page { index, end, items: items.into_iter().collect(), is_from_damaged_files: true }
 }
 
-/// How many keys a partition has in a space, by its state. `None`: the space has no count.
-fn expected_count(state: &PartitionState, space: Space) -> Option<u64> {
-    match space {
-        Space::Items => Some(state.items),
-        Space::Local(number) => Some(state.indexing.sizes.get(&number).map_or(0, |size| size.items)),
-        Space::Locks => Some(state.locks),
-        Space::Expiry | Space::Decisions | Space::Collections => None,
-    }
-}
-
-fn is_counted(space: Space) -> bool {
-    expected_count(&PartitionState::default(), space).is_some()
-}
-
-/// Errors: the store's copy lacks keys in a space of a partition.
-async fn check_count(node: &Node, owner: &Partition, space: Space) -> Result<(), String> {
+/// Runs `work` on a view of the store's copy, with the proof for a space of a partition as of that view.
+async fn with_proof<T: Send + 'static>(
+    node: &Node,
+    owner: &Partition,
+    space: Space,
+    work: impl FnOnce(Proof, &dyn ItemsView) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
     let copy = on_store(node, |store| Ok(store.view_of_copy())).await?.ok_or("the copy was cancelled")?;
-    let group = owner.group;
-    let range = range_of(space, owner.table, owner.range);
-    let compare = move || {
-        let state = refill::stored_state(&*copy, group).map_err(|error| error.to_string())?;
-        let Some(expected) = expected_count(&state, space) else { return Ok(()) };
-        if state.is_estimated {
-            return Err("the partition has not counted its items since it was split".to_owned());
+    let logged = node.log().groups();
+    let catalog = node.catalog();
+    let owner = owner.clone();
+    let prove = move || {
+        let partitions = logged.iter().filter_map(|group| catalog.partitions.get(group));
+        let mut local = Vec::new();
+        for partition in partitions.filter(|partition| partition.table == owner.table) {
+            let state = refill::stored_state(&*copy, partition.group).map_err(|error| error.to_string())?;
+            local.push((partition.clone(), state));
         }
-        let found = count_keys(&*copy, &range)?;
-        if found != expected {
-            return Err(format!(
-                "all replicas are damaged in one range, and can read only {found} of {expected} items"
-            ));
-        }
-        Ok(())
+        work(Proof::of(&owner, space, &local)?, &*copy)
     };
-    node.run_blocking(compare).await.map_err(|error| error.to_string())?
-}
-
-fn count_keys(view: &dyn ItemsView, (from, to): &Span) -> Result<u64, String> {
-    let before = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-    let mut count = 0;
-    let read = view.range(Bound::Included(from), before, false, &mut |_, _| {
-        count += 1;
-        ControlFlow::Continue(())
-    });
-    read.map(|()| count).map_err(|error| error.to_string())
+    node.run_blocking(prove).await.map_err(|error| error.to_string())?
 }
 
 #[cfg(test)]
