@@ -191,9 +191,28 @@ impl Client {
             table_name: table.to_string(),
             name: name.to_owned(),
             report: Some(report),
+            retry_count: None,
         };
         let _: v1::ReportSinkResponse = self.call(Method::REPORT_SINK, Target::Any, &request).await?;
         Ok(())
+    }
+
+    /// Tells the cluster how often a sink has committed items of its failure table. Returns the highest count that the cluster has
+    /// been told. Without a `count`, it only asks.
+    pub async fn count_sink_retries(
+        &self,
+        table: &TableName,
+        name: &str,
+        count: Option<u64>,
+    ) -> Result<Option<u64>, Error> {
+        let request = v1::ReportSinkRequest {
+            table_name: table.to_string(),
+            name: name.to_owned(),
+            report: None,
+            retry_count: count,
+        };
+        let response: v1::ReportSinkResponse = self.call(Method::REPORT_SINK, Target::Any, &request).await?;
+        Ok(response.retry_count)
     }
 
     /// Deletes a consumer.

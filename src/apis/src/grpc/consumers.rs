@@ -332,14 +332,14 @@ impl consumers_server::Consumers for Services {
 
     async fn report_sink(&self, request: Request<v1::ReportSinkRequest>) -> Reply<v1::ReportSinkResponse> {
         let caller = caller_of(&request)?;
-        let v1::ReportSinkRequest { table_name, name, report } = request.into_inner();
-        let v1::SinkReport { destination, behind_since_millis, problem } = report.unwrap_or_default();
-        let report = SinkReport { destination, behind_since_ms: behind_since_millis, problem };
-        reply(
-            consumers::report_sink(&caller, &table_name, &name, report)
-                .await
-                .map(|()| v1::ReportSinkResponse {}),
-        )
+        let v1::ReportSinkRequest { table_name, name, report, retry_count } = request.into_inner();
+        let report = report.map(|v1::SinkReport { destination, behind_since_millis, problem }| SinkReport {
+            destination,
+            behind_since_ms: behind_since_millis,
+            problem,
+        });
+        let stored = consumers::report_sink(&caller, &table_name, &name, report, retry_count).await;
+        reply(stored.map(|retry_count| v1::ReportSinkResponse { retry_count }))
     }
 
     async fn delete_consumer(

@@ -56,6 +56,9 @@ pub struct Consumer {
     /// If it is that of a sink: what the sink has last said of itself. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<SinkReport>,
+    /// If it is that of a sink: how often the sink has committed items of its failure table. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sink_retry_count: Option<u64>,
 }
 
 /// What a sink says of itself. It acknowledges records before it has written them.
@@ -153,6 +156,13 @@ pub enum ConsumerCommand {
         key: ConsumerKey,
         /// The report.
         report: SinkReport,
+    },
+    /// Raises [`Consumer::sink_retry_count`]. Since format 17.
+    CountSinkRetries {
+        /// The sink's consumer.
+        key: ConsumerKey,
+        /// The count. A lower one than the stored count changes nothing.
+        count: u64,
     },
     /// Deletes a consumer.
     Delete {
@@ -397,6 +407,11 @@ impl Catalog {
                 consumer.sink = Some(report);
                 Ok(Outcome::Done)
             }
+            ConsumerCommand::CountSinkRetries { key, count } => {
+                let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+                consumer.sink_retry_count = consumer.sink_retry_count.max(Some(count));
+                Ok(Outcome::Done)
+            }
             ConsumerCommand::Delete { key, now_ms } => {
                 let consumer = self.consumers.remove(&key).ok_or_else(|| self.no_consumer(&key))?;
                 let (table, name) = key;
@@ -458,6 +473,7 @@ impl Catalog {
                 has_missed_stream: false,
                 due: None,
                 sink: None,
+                sink_retry_count: None,
             };
             self.consumers.insert(key.clone(), new);
         }

@@ -32,7 +32,7 @@ pub(super) struct Reader {
 #[derive(Debug)]
 enum Kind {
     Trigger(Box<Trigger>),
-    Consumer(String, Consumer),
+    Consumer(String, Box<Consumer>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,7 @@ impl Reader {
     }
 
     pub(super) fn of_consumer(name: String, consumer: Consumer) -> Self {
-        Self::new(Kind::Consumer(name, consumer))
+        Self::new(Kind::Consumer(name, Box::new(consumer)))
     }
 
     fn new(kind: Kind) -> Self {
@@ -213,7 +213,7 @@ impl Reader {
                     .push((Trigger { shards: BTreeMap::new(), ..(**trigger).clone() }, resumption));
             }
             Kind::Consumer(name, consumer) => {
-                let consumer = Consumer { shards: BTreeMap::new(), ..consumer.clone() };
+                let consumer = Consumer { shards: BTreeMap::new(), ..(**consumer).clone() };
                 restored.consumers.push((name.clone(), consumer, resumption));
             }
         }

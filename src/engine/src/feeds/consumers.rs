@@ -178,6 +178,27 @@ impl Feeds {
         self.node.command(Command::Consumer(command)).await.map(drop)
     }
 
+    /// Raises a sink's count of retries to `count`. Returns the stored count.
+    pub(crate) async fn count_sink_retries(
+        &self,
+        table: &TableName,
+        name: &str,
+        count: Option<u64>,
+    ) -> Result<Option<u64>, Error> {
+        self.node.catch_up().await?;
+        if self.node.catalog().format < format::SINK_REPORTS {
+            // Sinks must go on during an upgrade. Nothing is stored then, so no higher count is known.
+            return Ok(Some(count.unwrap_or(0)));
+        }
+        let (consumer, table) = self.consumer(table, name).await?;
+        let stored = consumer.sink_retry_count;
+        if let Some(count) = count.filter(|count| Some(*count) > stored) {
+            let command = ConsumerCommand::CountSinkRetries { key: (table.id, name.to_owned()), count };
+            self.node.command(Command::Consumer(command)).await?;
+        }
+        Ok(stored.max(count))
+    }
+
     /// Moves a consumer within its table's newest stream: a member joins at the new position, and leaves.
     pub(crate) async fn rewind_consumer(
         &self,

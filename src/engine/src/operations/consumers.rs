@@ -153,11 +153,20 @@ pub async fn rewind(
     get(caller, table, name).await
 }
 
-/// Stores what a sink says of itself.
-pub async fn report_sink(caller: &Guarded, table: &str, name: &str, report: SinkReport) -> Result<(), Error> {
+/// Stores what a sink says of itself. Returns the highest count of retries that the sink has reported.
+pub async fn report_sink(
+    caller: &Guarded,
+    table: &str,
+    name: &str,
+    report: Option<SinkReport>,
+    retry_count: Option<u64>,
+) -> Result<Option<u64>, Error> {
     let table_name = tables::parse_name(table)?;
     authorize_member(caller, &table_name, false)?;
-    caller.feeds().report_sink(&table_name, name, report).await
+    if let Some(report) = report {
+        caller.feeds().report_sink(&table_name, name, report).await?;
+    }
+    caller.feeds().count_sink_retries(&table_name, name, retry_count).await
 }
 
 /// Deletes a consumer.

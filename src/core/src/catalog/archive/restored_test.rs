@@ -74,6 +74,7 @@ fn restore(catalog: &mut Catalog, resumption: Resumption) -> ServiceRestore {
         has_missed_stream: false,
         due: None,
         sink: None,
+        sink_retry_count: None,
     };
     let readers = RestoredReaders {
         triggers: vec![(former_trigger(), resumption)],

@@ -203,6 +203,7 @@ impl Catalog {
                 shards: consumer.all_shards(table),
                 members: BTreeMap::new(),
                 sink: None,
+                sink_retry_count: None,
                 ..consumer.clone()
             };
             readers.consumers.insert(name.clone(), archived);
