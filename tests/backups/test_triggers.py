@@ -327,6 +327,24 @@ def test_a_restore_says_that_changes_from_before_the_archive_may_be_missing(new_
     function.wait_for(WAITING)
 
 
+def test_a_trigger_that_had_caught_up_before_the_archive_began_is_not_doubted(new_site, function):
+    old = new_site()
+    old.run("table", "create", "users", "--key", "id:S", "--stream", "NEW_IMAGE")
+    old.create_trigger(function)
+    old.sign_up(EARLY)
+    function.wait_for(EARLY)
+
+    def has_caught_up():
+        return all(shard.get("lagMillis") == 0 for shard in old.triggers()["verify"]["shards"])
+
+    until("the trigger has caught up", has_caught_up)
+    old.run("backup", "enable", "users")
+    old.wait_until_archived()
+    old.destroy()
+
+    assert "may lack changes" not in new_site().run("restore", "--all", "--with-triggers")
+
+
 def test_a_trigger_that_was_copying_its_table_begins_the_copy_again(new_site, function):
     old = new_site()
     old.create_users()

@@ -25,7 +25,9 @@ use crate::{
         Corrupt,
         id::{DueTicket, GroupId, HistoryId, TableId},
     },
-    partition::{Checkpoint, Control, DueChange, Entry, ReaderId, Space, entry::Body, item_key, stored_in},
+    partition::{
+        Checkpoint, Control, DueChange, Entry, Offset, ReaderId, Space, entry::Body, item_key, stored_in,
+    },
     stream::{Cursor, event_id, label_of},
 };
 
@@ -38,6 +40,17 @@ pub struct ArchivedLog {
     pub begins_ms: Option<u64>,
     /// The partition that its partition was split from, if the archive has that.
     pub parent: Option<GroupId>,
+    /// Where the records before `span` end, if that is known.
+    pub earlier_records_end: Option<Offset>,
+}
+
+impl ArchivedLog {
+    /// Whether a reader at this cursor may be waiting for records that lie before the archived entries.
+    fn may_lack_records_for(&self, cursor: Cursor) -> bool {
+        let offset = Offset { index: cursor.index, ordinal: cursor.ordinal };
+        let has_earlier_records = self.earlier_records_end.is_some_and(|end| end <= offset);
+        cursor.index <= self.span.after && !has_earlier_records
+    }
 }
 
 /// The logs of a history, parents first.
@@ -55,6 +68,8 @@ pub fn archived_logs(archive: &Archive, id: HistoryId) -> Vec<ArchivedLog> {
             span: Span { group: *group, after, last: log.chunked },
             begins_ms: member.parent.is_none().then_some(begins_ms),
             parent: member.parent,
+            // Chunks that have been deleted since may have had later records.
+            earlier_records_end: log.earlier_records_end.filter(|_| after == log.start),
         });
     }
     logs
@@ -350,8 +365,8 @@ impl Search {
                 );
             };
             let begins_ms = log.begins_ms.filter(|begins_ms| *begins_ms > self.scope.horizon_ms())?;
-            let is_before_log = position.slowest().index <= log.span.after;
-            is_before_log.then(|| format!("the archive has none from before {}Z", label_of(begins_ms)))
+            let may_lack_records = log.may_lack_records_for(position.slowest());
+            may_lack_records.then(|| format!("the archive has none from before {}Z", label_of(begins_ms)))
         })
     }
 

@@ -77,6 +77,8 @@ struct Scene {
     logs: BTreeMap<GroupId, Vec<Bytes>>,
     /// How many of the parent's first entries the archive lacks.
     missing: u64,
+    /// Where the records in those entries end.
+    missing_records_end: Option<Offset>,
     /// Whether the archive goes on long after the moment.
     is_earlier: bool,
 }
@@ -129,6 +131,7 @@ impl Scene {
             has_missed_stream: false,
             due: None,
             sink: None,
+            sink_retry_count: None,
         };
         self.readers.consumers.entry(CONSUMER.to_owned()).or_insert(consumer)
     }
@@ -177,6 +180,7 @@ impl Scene {
                 span,
                 begins_ms: (*group == PARENT).then_some(900),
                 parent: (*group == CHILD).then_some(PARENT),
+                earlier_records_end: self.missing_records_end,
             }
         };
         let logs: Vec<ArchivedLog> = self.logs.iter().map(log_of).collect();
@@ -386,6 +390,20 @@ fn a_reader_that_was_before_the_beginning_of_the_archive_is_named() {
     assert!(scene.notes().starts_with("trigger verify may lack changes"), "{}", scene.notes());
     scene.deliver(PARENT, 960, &lanes(&[2]));
     assert_eq!(scene.notes(), "");
+}
+
+#[test]
+fn a_reader_that_had_every_record_before_the_archive_began_is_not_named() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.trigger();
+    scene.write(PARENT, 950, "a");
+    scene.deliver(PARENT, 951, &lanes(&[2]));
+    scene.deliver(PARENT, 960, &lanes(&[2]));
+    scene.missing = 2;
+    scene.missing_records_end = Some(Offset { index: 1, ordinal: 1 });
+    assert_eq!(scene.notes(), "");
+    scene.missing_records_end = Some(Offset { index: 2, ordinal: 1 });
+    assert!(scene.notes().starts_with("trigger verify may lack changes"), "{}", scene.notes());
 }
 
 #[test]

@@ -50,17 +50,11 @@ pub(super) async fn upload(
     wanted_ms: Option<u64>,
     is_last: bool,
 ) -> Result<Option<ProgressUpdate>, Stop> {
-    let (start, known) = (upload.start, upload.known.as_ref().map(|known| known.log));
-    let after = upload.node.archive_start(&upload.replica, start);
-    let mut log = known.unwrap_or(Archived {
-        start: after,
-        is_root: !start.is_inherited,
-        chunked: after,
-        scanned: after,
-        stamp_ms: start.now_ms,
-        covered_ms: if start.is_inherited { start.now_ms - 1 } else { 0 },
-        ..Archived::default()
-    });
+    let known = upload.known.as_ref().map(|known| known.log);
+    let mut log = match known {
+        Some(log) => log,
+        None => empty_log(upload).await,
+    };
     repeat_checkpoints(upload).await;
     let is_stamped = stamp(upload, wanted_ms, is_last).await;
     let is_last = is_last && is_stamped && are_commits_finished(upload).await;
@@ -76,6 +70,25 @@ pub(super) async fn upload(
     }
     log.size = end.size;
     Ok((known != Some(log)).then_some(ProgressUpdate::Log(log)))
+}
+
+/// The progress of a log of which nothing is archived yet.
+async fn empty_log(Upload { node, replica, start, .. }: &Upload<'_>) -> Archived {
+    let after = node.archive_start(replica, *start);
+    // The entries before a child's log are in its parent's chunks.
+    let lacks_earlier_entries = !start.is_inherited && node.catalog().format >= format::SERVICE;
+    let earlier_records_end =
+        if lacks_earlier_entries { node.changes_end(replica, after).await } else { None };
+    Archived {
+        start: after,
+        is_root: !start.is_inherited,
+        chunked: after,
+        scanned: after,
+        stamp_ms: start.now_ms,
+        covered_ms: if start.is_inherited { start.now_ms - 1 } else { 0 },
+        earlier_records_end,
+        ..Archived::default()
+    }
 }
 
 /// Logs the stored checkpoints again, once for each history. A reader of an idle partition logs no new checkpoint. Without this,

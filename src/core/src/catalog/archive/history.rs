@@ -12,6 +12,7 @@ use crate::{
         HashRange, TableName, format,
         id::{GroupId, HistoryId, NodeId, TableId},
     },
+    partition::Offset,
     stream::CLOCK_OFFSET_MS_MAX,
     tree::CollectTree,
 };
@@ -133,6 +134,10 @@ pub struct Archived {
     pub bytes: u64,
     /// The partition's size at `scanned`.
     pub size: Size,
+    /// Where the records end that the log had up to `start`, if that is known. A reader that has got there needs none of the entries
+    /// that the archive lacks. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_records_end: Option<Offset>,
 }
 
 /// A copy of a partition's items, made page by page while they changed.
