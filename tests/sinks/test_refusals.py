@@ -2,6 +2,7 @@
 
 from decimal import Decimal
 
+import pytest
 from accidents import refusing_all
 from conftest import Table, by_id, numbered, plain, problem_with, stop
 from harness.closed import ARN, Cluster, allow
@@ -235,3 +236,38 @@ def test_a_key_that_may_only_add_failures_runs_a_sink_but_no_retry(postgres, tmp
         assert postgres.items(name) == [{"id": "a"}]
     finally:
         cluster.end()
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_mirror_that_is_restored_to_before_a_retry_gets_the_retried_item_again(node, postgres, host):
+    table = Table(node, {"id": "a", "n": 1}, {"id": "b", "n": 1})
+    table.sink(postgres, *table.on_failure)
+    with refusing_all(postgres, table):
+        table.put({"id": "a", "n": 2})
+        table.sink(postgres, *table.on_failure)
+    postgres.sql(f"""
+        CREATE TABLE {table}_rows AS SELECT * FROM {table};
+        CREATE TABLE {table}_progress AS SELECT progress FROM watertable_sinks WHERE name = '{table}'
+    """)
+    table.retry(postgres)
+    assert " 0 items copied" in table.sink(postgres, *table.on_failure), "a retry alone costs no copy"
+
+    postgres.sql(f"""
+        DELETE FROM {table};
+        INSERT INTO {table} SELECT * FROM {table}_rows;
+        UPDATE watertable_sinks SET progress = (SELECT progress FROM {table}_progress) WHERE name = '{table}'
+    """)
+    assert ids_in(postgres, table) == ["b"]
+    url = postgres.url.replace("127.0.0.1", host)
+    table.sink(url, *table.on_failure)
+    assert table.is_mirrored(postgres)
+    assert " 0 items copied" in table.sink(url, *table.on_failure)
+
+
+def test_a_standby_and_a_retry_say_that_the_active_sink_has_no_failure_table(node, postgres, start):
+    table = Table(node, {"id": "a"})
+    table.sink(postgres, *table.on_failure)
+    start([node], table, "--to", postgres.url).reaches("FOLLOWING")
+    standby = start([node], table, "--to", postgres.url, *table.on_failure)
+    assert problem_with(standby, "the active sink has no --on-failure")["phase"] == "STANDING_BY"
+    assert "the active sink has no --on-failure" in table.retry(postgres, code=1)

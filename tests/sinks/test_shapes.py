@@ -165,3 +165,17 @@ def test_in_opensearch_a_template_goes_before_the_default_types(node, opensearch
     table.sink(opensearch)
     fields = opensearch.call("GET", f"{table}/_mapping")[table.name]["mappings"]["properties"]
     assert [fields[name]["type"] for name in ("stock", "count_sold", "total")] == ["long", "integer", "double"]
+
+
+def test_a_new_copy_brings_back_a_column_that_was_dropped(node, postgres):
+    table = Table(node, {"id": "a", "n": 1})
+    table.sink(postgres, "--column", "n:integer")
+    postgres.sql(f"ALTER TABLE {table} DROP n")
+    table.sink(postgres, "--column", "n:integer", "--copy-again")
+    assert postgres.sql(f"SELECT id, n FROM {table}") == [("a", 1)]
+
+
+def test_an_option_that_names_a_table_as_the_destination_does_is_refused(node, postgres):
+    table = Table(node, {"id": "a", "email": "private"})
+    flags = ["--to", postgres.url, "--until-idle", "--omit", f"{table}_copy.email"]
+    assert "as the destination does" in node.run("sink", f"{table}={table}_copy", *flags, code=2)

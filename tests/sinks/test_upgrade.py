@@ -76,6 +76,14 @@ def test_an_old_mirror_gets_its_failures_back_and_is_watched(old_program, node, 
     assert table.is_mirrored(mirror)
 
 
+def test_a_mirror_that_was_emptied_under_the_old_program_is_copied_again(old_program, node, mirror):
+    table = Table(node, *numbered(5, n=1))
+    assert old_sink(old_program, table, mirror).returncode == 0
+    empty(mirror, table)
+    table.sink(mirror)
+    assert table.is_mirrored(mirror)
+
+
 def test_the_old_program_does_not_ignore_an_option_that_it_lacks(old_program, node, postgres):
     table = Table(node, {"id": "a"})
     table.sink(postgres, "--omit", "email")

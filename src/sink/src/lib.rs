@@ -24,6 +24,7 @@ mod deletions;
 mod destination;
 mod failures;
 mod lease;
+mod lost_rows;
 mod process;
 mod progress;
 mod refusals;

@@ -1,6 +1,7 @@
 //! What a sink saves in the destination, and what a session concludes from that.
 
 use serde::{Deserialize, Serialize};
+use watertable_core::model::TableName;
 
 use crate::{Error, change::Key, definition::Table};
 
@@ -40,6 +41,23 @@ pub(crate) struct Progress {
     /// Hashes of the keys that were refused since the last item was accepted: see `refusals`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<u64>,
+    /// Whether `sentinels` is kept up to date. Version 0.4 does not do that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_sentinels: bool,
+    /// The failure table of the process that has saved this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_table: Option<TableName>,
+    /// Whether a change has gone to a failure table since the copy began.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failures: bool,
+    /// Rises with each commit that has items of a failure table: see `lost_rows`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub retry_count: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// A new copy of which the mirror shows nothing yet.
@@ -68,6 +86,10 @@ impl Progress {
             due: None,
             sentinels: Vec::new(),
             refused: Vec::new(),
+            has_sentinels: false,
+            failure_table: None,
+            has_failures: false,
+            retry_count: 0,
         }
     }
 
@@ -123,6 +145,7 @@ impl Progress {
             timeline,
             position: Some(position),
             witness: self.witness,
+            retry_count: self.retry_count,
             ..Self::new(table)
         }
     }

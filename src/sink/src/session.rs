@@ -4,6 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use tokio::time::{Instant, sleep};
 use watertable_client::Code;
+use watertable_core::model::TableName;
 use watertable_wire::rpc::wire::v1::{ConsumedBatch, Consumer};
 
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
     definition::Table,
     destination::Destination,
     failures::{self, Failures},
+    lost_rows::{self, RetryCount},
     process::{Process, RETRY_DELAY},
     progress::{DueCopy, Progress},
     retry::Page,
@@ -72,6 +74,14 @@ impl Session<'_> {
         Some(Failures { client: self.process.client, failure_table, progress })
     }
 
+    /// `None`: the sink needs no such count, because it has no mirror, or has never had a failure table.
+    fn retry_count(&self, progress: &Progress) -> Option<RetryCount<'_>> {
+        let Process { client, options, .. } = self.process;
+        let may_retry = options.failure_table.is_some() || progress.has_failures || progress.retry_count > 0;
+        (options.address.kind.is_mirror() && may_retry)
+            .then_some(RetryCount { client, address: &options.address })
+    }
+
     /// Stands by until this process is the active one. `None`: the active process has carried out the retry that this one asked for.
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
         let process = self.process;
@@ -99,17 +109,37 @@ impl Session<'_> {
             if process.is_retry && !self.is_retry_requested(&seen, true).await? {
                 return Ok(None);
             }
-            self.check_patience(began.elapsed())?;
+            let difference = seen.iter().find_map(|progress| self.other_failure_table(progress));
+            self.check_patience(began.elapsed(), difference.as_deref())?;
             process.reporter.on_standing_by();
             process.retry_failures_of_mirrors().await;
-            process.show(Phase::StandingBy, None);
+            process.show(Phase::StandingBy, difference);
             sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Errors: this process has stood by for longer than it should.
-    fn check_patience(&self, waited: Duration) -> Result<(), Error> {
+    /// Says so if the active process has saved another `--on-failure` than this one has. That is no error for a standby, because it
+    /// is the way to change the option without a pause.
+    fn other_failure_table(&self, active: &Progress) -> Option<String> {
+        let flag = |table: Option<&TableName>| match table {
+            Some(table) => format!("--on-failure table:{table}"),
+            None => "no --on-failure".to_owned(),
+        };
+        let own = self.process.options.failure_table.as_ref();
+        let saved = active.failure_table.as_ref();
+        // Version 0.4 saves neither sentinels nor this option.
+        let differs = active.has_sentinels && own != saved;
+        differs.then(|| format!("the active sink has {}, but this command has {}", flag(saved), flag(own)))
+    }
+
+    /// Errors: this process has stood by for longer than it should. `difference`: see [`Self::other_failure_table`].
+    fn check_patience(&self, waited: Duration, difference: Option<&str>) -> Result<(), Error> {
         let process = self.process;
+        if let Some(difference) = difference.filter(|_| process.is_retry && waited > TAKEOVER_MAX) {
+            return Err(Error::Stopped(format!(
+                "{difference}. Stop the sink for the retry, or give both the same option"
+            )));
+        }
         let why = if process.is_retry {
             (waited > REQUEST_WAIT_MAX).then_some(
                 "the running sink has not finished the retry yet. It goes on with that, if it has the same --on-failure, the \
@@ -209,6 +239,27 @@ impl Session<'_> {
         Ok(progress)
     }
 
+    /// Errors: the mirror of a table needs a new copy, which is then saved as due.
+    async fn check_rows(&self, saved: &[Progress], at: usize, joined: &mut Progress) -> Result<(), Error> {
+        let retry_count = self.retry_count(&saved[at]);
+        if joined.copy > saved[at].copy {
+            if let Some(retry_count) = retry_count {
+                retry_count.begin_copy(joined).await?;
+            }
+            return Ok(());
+        }
+        let mut cause = lost_rows::find_unwatched_emptying(self.destination, at, joined).await?;
+        if let (None, Some(retry_count)) = (&cause, retry_count) {
+            cause = retry_count.find_lost_retries(joined).await?;
+        }
+        let Some(cause) = cause else { return Ok(()) };
+        let Progress { table, timeline, .. } = joined.clone();
+        let mut committed = saved.to_vec();
+        committed[at].demand_copy(DueCopy { table, timeline, cause: cause.clone() });
+        self.destination.commit(&committed).await?;
+        Err(Error::Unavailable(cause))
+    }
+
     /// Begins the copies that are due. Returns when commits are possible, and the progress that is saved by then.
     async fn begin_copies(
         &self,
@@ -256,9 +307,14 @@ impl Session<'_> {
         let committed_together =
             Some(saved.len()).filter(|count| *count > 1 && options.address.kind.is_transactional());
         let mut progress = Vec::new();
-        for (at, saved) in saved.iter().enumerate() {
-            let mut joined = self.join(&mut consumers, at, saved).await?;
+        for at in 0..saved.len() {
+            let mut joined = self.join(&mut consumers, at, &saved[at]).await?;
+            if options.address.kind.is_mirror() {
+                self.check_rows(saved, at, &mut joined).await?;
+            }
             joined.tables = committed_together;
+            joined.has_sentinels = true;
+            joined.failure_table.clone_from(&options.failure_table);
             progress.push(joined);
         }
         let is_copying = progress.iter().any(|progress| progress.resolved_ms.is_none());
@@ -407,6 +463,10 @@ impl Session<'_> {
         let mut passes = self.process.passes.lock().await;
         for (at, page) in writer.take_retries() {
             let failures = self.failures(&saved[at]).expect("failures come from a failure table");
+            let committed = writer.committed(at);
+            if let Some(retry_count) = self.retry_count(committed) {
+                retry_count.store(committed).await?;
+            }
             passes.end_page(at, failures, page).await?;
         }
         if passes.is_pending() {

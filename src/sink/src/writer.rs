@@ -264,6 +264,7 @@ impl<'a> Writer<'a> {
                 Failures { client: self.client, failure_table, progress: &self.progress[table] }
                     .store(refusal)
                     .await?;
+                self.progress[table].has_failures = true;
                 self.note_activity(true);
                 self.status.send_modify(|status| status.tables[table].refused += 1);
                 self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
@@ -296,6 +297,9 @@ impl<'a> Writer<'a> {
             for part in parts(&changes) {
                 let written = self.destination.rewrite(table, &self.progress[table], part).await?;
                 self.on_written(table, part, &written);
+                if self.is_mirror() && written.refusals.len() < part.len() {
+                    self.progress[table].retry_count += 1;
+                }
                 for refusal in written.refusals {
                     self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
                 }
@@ -307,6 +311,11 @@ impl<'a> Writer<'a> {
     /// The pages of failures, with their tables. To be called after a commit that has caught up, which includes them.
     pub(crate) fn take_retries(&mut self) -> Vec<(usize, Page)> {
         self.retries.iter_mut().enumerate().filter_map(|(table, page)| Some((table, page.take()?))).collect()
+    }
+
+    /// A table's progress, as it is saved.
+    pub(crate) fn committed(&self, table: usize) -> &Progress {
+        &self.committed[table]
     }
 
     /// A step without changes only moves the time on. Committing each would keep an idle destination writing.

@@ -236,6 +236,13 @@ fn of_attribute<'a>(
     value: &'a str,
 ) -> Result<(&'a mut Selection, &'a str), Error> {
     let (selection, rest) = of_table(tables, value, '.')?;
+    // Taking this for an attribute's name would let `--omit` leave nothing out.
+    let has_target_name = |name: &TableName| value.starts_with(&format!("{name}."));
+    if rest == value && selection.target_name.as_ref().is_some_and(has_target_name) {
+        return Err(Error::Invalid(format!(
+            "--{flag} {value} names the table as the destination does: give its name in Watertable, or no name"
+        )));
+    }
     if rest.contains('.') {
         eprintln!("warning: in --{flag} {value}, a dot is taken for a part of the attribute's name");
     }

@@ -236,7 +236,12 @@ impl Destination for Postgres<'_> {
         let Connection { client, schema, .. } = &self.connection;
         let relation = &self.statements[table].relation;
         self.begin().await?;
-        client.batch_execute(&sql::alter_columns(relation, &before.table, &self.tables[table])).await?;
+        // A column that somebody has dropped is added again.
+        let columns = client.query(sql::COLUMN_NAMES, &[relation]).await?;
+        let existing = columns.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
+        let mut present = before.table.clone();
+        present.selection.columns.retain(|column| existing.contains(&column.name));
+        client.batch_execute(&sql::alter_columns(relation, &present, &self.tables[table])).await?;
         if self.some_keys(table).await?.is_empty() {
             return Ok(false);
         }

@@ -206,7 +206,11 @@ impl Statements {
     }
 }
 
-/// Gives a mirror the columns of a new copy.
+/// Takes a relation.
+pub(super) const COLUMN_NAMES: &str =
+    "SELECT attname::text FROM pg_attribute WHERE attrelid = to_regclass($1) AND NOT attisdropped";
+
+/// Gives a mirror the columns of a new copy. The mirror has all columns of `before`.
 pub(super) fn alter_columns(relation: &str, before: &Table, after: &Table) -> String {
     let [before, after] = [before, after].map(|table| &table.selection.columns);
     let mut changes = Vec::new();
@@ -216,7 +220,6 @@ pub(super) fn alter_columns(relation: &str, before: &Table, after: &Table) -> St
             None => changes.push(format!("DROP IF EXISTS {name}")),
             // Dropping the column would also drop the user's indexes and constraints on it.
             Some(new) if new.kind() != old.kind() => {
-                changes.push(format!("ADD IF NOT EXISTS {name} {}", new.kind()));
                 changes.push(format!("ALTER {name} TYPE {} USING NULL", new.kind()));
             }
             Some(_) => {}
