@@ -81,12 +81,12 @@ impl Recount {
     }
 }
 
-/// Says that a child's estimated sizes were a share of exact sizes. The errors of all children's estimates then add up to zero.
+/// Says that a child's estimated sizes were a share of exact sizes. The errors of all descendants' estimates then add up to zero.
 /// A repair uses that to prove that a child is complete which has not been able to count its items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// The hashes of the parent.
-    pub parent: HashRange,
+    /// The hashes of the nearest ancestor that had exact sizes. That is the parent, unless it was split before it had counted.
+    pub ancestor: HashRange,
     /// The error of the child's estimate, once the child has counted.
     pub correction: Option<Recount>,
 }
@@ -145,11 +145,22 @@ impl State {
             indexing,
             birth: Some(Birth { index: at.index, stream_ms: self.newest_stream_ms }),
             is_estimated: true,
-            share: (!self.is_estimated).then(|| Arc::new(Share { parent, correction: None })),
+            share: self.share_of_children(parent),
             deleted_in: self.deleted_in.clone(),
             ..Self::default()
         };
         (state, if is_first { seal.readers.clone() } else { Checkpoints::default() })
+    }
+
+    /// `range`: the hashes of this partition.
+    fn share_of_children(&self, range: HashRange) -> Option<Arc<Share>> {
+        if !self.is_estimated {
+            return Some(Arc::new(Share { ancestor: range, correction: None }));
+        }
+        // The children of an estimate below 0 get 0, so their sizes no longer add up.
+        let mut counts = self.indexing.sizes.values().map(|size| size.items).chain([self.items]);
+        let adds_up = counts.all(|count| count.cast_signed() >= 0);
+        self.share.clone().filter(|_| adds_up)
     }
 
     /// Applies [`Control::Recount`](super::Control::Recount). Two leaders may have counted: only the first one counts.

@@ -2,7 +2,8 @@
 //!
 //! A partition counts its items, its locks and the entries of its local indexes. A new child of a split has only estimates for the
 //! items and the entries, until it has read them all once. Damage can prevent that. But the estimates of all children add up to the
-//! parent's exact counts. So the children are then counted together.
+//! parent's exact counts. So the children are then counted together. If one was split again before it had counted, its own children
+//! count as siblings of the others.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -51,12 +52,12 @@ pub(super) fn is_counted(space: Space) -> bool {
     stated_count(&PartitionState::default(), space).is_some()
 }
 
-/// `None`: the state is not that of a child of `parent`, or says nothing about the child's estimate.
-fn contribution(state: &PartitionState, parent: HashRange, space: Space) -> Option<Contribution> {
-    let share = state.share.as_ref().filter(|share| share.parent == parent)?;
+/// `None`: the state is not that of a descendant of `ancestor`, or says nothing about its estimate.
+fn contribution(state: &PartitionState, ancestor: HashRange, space: Space) -> Option<Contribution> {
+    let share = state.share.as_ref().filter(|share| share.ancestor == ancestor)?;
     match &share.correction {
         Some(correction) => Some(Contribution::Correction(correction.added_keys(space))),
-        // The count of a split partition no longer follows its keys.
+        // If it was split before it had counted, its children stand for it.
         None => (!state.is_split()).then_some(Contribution::Keys),
     }
 }
@@ -78,18 +79,18 @@ impl Proof {
         if !has_estimate {
             return Ok(Self { partitions: vec![owner.clone()], surplus: 0 });
         }
-        let parent = state.share.as_ref().ok_or(NOT_COUNTED)?.parent;
+        let ancestor = state.share.as_ref().ok_or(NOT_COUNTED)?.ancestor;
         let mut proof = Self { partitions: Vec::new(), surplus: 0 };
         let mut hashes = 0;
         for (sibling, state) in local.iter().filter(|(partition, _)| partition.table == owner.table) {
-            match contribution(state, parent, space) {
+            match contribution(state, ancestor, space) {
                 Some(Contribution::Correction(keys)) => proof.surplus = proof.surplus.wrapping_sub(keys),
                 Some(Contribution::Keys) => proof.partitions.push(sibling.clone()),
                 None => continue,
             }
             hashes += sibling.range.width();
         }
-        if hashes == parent.width() { Ok(proof) } else { Err(NOT_COUNTED.to_owned()) }
+        if hashes == ancestor.width() { Ok(proof) } else { Err(NOT_COUNTED.to_owned()) }
     }
 
     /// Errors: the copy lacks keys. The proof must have been made from the states in the same view.
@@ -125,7 +126,11 @@ fn count_keys(view: &dyn ItemsView, (from, to): &Span) -> Result<u64, String> {
 mod tests {
     use std::sync::Arc;
 
-    use watertable_core::{catalog::Catalog, partition::Share};
+    use watertable_core::{
+        catalog::Catalog,
+        model::id::GroupId,
+        partition::{Seal, Share},
+    };
 
     use super::*;
 
@@ -135,14 +140,14 @@ mod tests {
     fn children() -> Vec<(Partition, PartitionState)> {
         let mut catalog = Catalog::sample(&[""]);
         catalog.add_sample_table(3);
-        let share = Some(Arc::new(Share { parent: PARENT, correction: None }));
+        let share = Some(Arc::new(Share { ancestor: PARENT, correction: None }));
         let state = PartitionState { is_estimated: true, share, ..PartitionState::default() };
         catalog.partitions.values().map(|partition| (partition.clone(), state.clone())).collect()
     }
 
     fn counted(added_items: u64) -> PartitionState {
         let recount = serde_json::json!({"items": {"items": added_items, "bytes": 0}, "local_indexes": {}});
-        let share = Share { parent: PARENT, correction: serde_json::from_value(recount).unwrap() };
+        let share = Share { ancestor: PARENT, correction: serde_json::from_value(recount).unwrap() };
         PartitionState { share: Some(Arc::new(share)), ..PartitionState::default() }
     }
 
@@ -153,6 +158,21 @@ mod tests {
         let proof = Proof::of(&local[0].0, Space::Items, &local).unwrap();
         assert_eq!(proof.partitions, [local[0].0.clone(), local[2].0.clone()]);
         assert_eq!(proof.surplus.cast_signed(), -3);
+    }
+
+    #[test]
+    fn the_children_of_a_sibling_that_has_not_counted_stand_for_it() {
+        let mut local = children();
+        let (partition, state) = local[2].clone();
+        local[2].1.is_hollow = true;
+        let halves = <[HashRange; 2]>::from(partition.range.halves().unwrap());
+        let seal = Seal { index: 9, now_ms: 0, cuts: Vec::new(), shard: None, readers: Default::default() };
+        for (group, range) in (100..).map(GroupId).zip(halves) {
+            let (child, _) = state.child(&seal, partition.range, range, 0);
+            local.push((Partition { group, range, ..partition.clone() }, child));
+        }
+        let proof = Proof::of(&local[4].0, Space::Items, &local).unwrap();
+        assert_eq!(proof.partitions, [0, 1, 3, 4].map(|at| local[at].0.clone()));
     }
 
     #[test]
