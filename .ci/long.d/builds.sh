@@ -8,7 +8,8 @@ apple_rust_version=1.96.0
 build_crates() {
     local folder=target/crates/$inputs_id
     [[ -d $folder ]] || rm -rf target/crates
-    CARGO_PROFILE_DEV_DEBUG=false cargo package --workspace --locked --allow-dirty --target-dir "$folder"
+    # postgres-load includes a file of another package, so it does not build from an archive of its own.
+    CARGO_PROFILE_DEV_DEBUG=false cargo package --workspace --exclude postgres-load --locked --allow-dirty --target-dir "$folder"
 }
 
 run_crates() {

@@ -30,11 +30,11 @@ build_programs() {
         ;;
     checked)
         # This selection has the features of tests/features, so the tests of single packages share the build.
-        cargo build --locked --profile checked --workspace --exclude benchmarks --bins
+        cargo build --locked --profile checked --workspace --exclude benchmarks --exclude postgres-load --bins
         cp target/checked/{watertable,simulation} "$folder"
         ;;
     simulation)
-        cargo build --locked --profile simulation --workspace --exclude benchmarks --bin simulation
+        cargo build --locked --profile simulation --workspace --exclude benchmarks --exclude postgres-load --bin simulation
         cp target/simulation/simulation "$folder"
         ;;
     release)
