@@ -22,11 +22,13 @@ def scratch_folder():
 
 
 @contextlib.contextmanager
-def started(program, nodes=3, with_faults=False, flags=()):
-    """A new cluster whose tables do not split by themselves."""
+def started(program, nodes=3, with_faults=False, flags=(), variables=None):
+    """A new cluster whose tables do not split by themselves. `variables` are added to the nodes' environment."""
     with scratch_folder() as folder, contextlib.closing(Cluster(folder, flags)) as cluster:
         if with_faults:
             preload(cluster.spares, folder)
+        for node in cluster.spares:
+            node.variables |= variables or {}
         for _ in range(nodes):
             cluster.add(program)
         cluster.run(program, "cluster", "status", "--wait", "--nodes", str(nodes))
