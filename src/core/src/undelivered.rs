@@ -25,9 +25,7 @@ use crate::{
         Corrupt,
         id::{DueTicket, GroupId, HistoryId, TableId},
     },
-    partition::{
-        Checkpoint, Control, DueChange, Entry, Offset, ReaderId, Space, entry::Body, item_key, stored_in,
-    },
+    partition::{Checkpoint, Control, DueChange, Entry, ReaderId, Space, entry::Body, item_key, stored_in},
     stream::{Cursor, event_id, label_of},
 };
 
@@ -41,14 +39,13 @@ pub struct ArchivedLog {
     /// The partition that its partition was split from, if the archive has that.
     pub parent: Option<GroupId>,
     /// Where the records before `span` end, if that is known.
-    pub earlier_records_end: Option<Offset>,
+    pub earlier_records_end: Option<Cursor>,
 }
 
 impl ArchivedLog {
     /// Whether a reader at this cursor may be waiting for records that lie before the archived entries.
     fn may_lack_records_for(&self, cursor: Cursor) -> bool {
-        let offset = Offset { index: cursor.index, ordinal: cursor.ordinal };
-        let has_earlier_records = self.earlier_records_end.is_some_and(|end| end <= offset);
+        let has_earlier_records = self.earlier_records_end.is_some_and(|end| end <= cursor);
         cursor.index <= self.span.after && !has_earlier_records
     }
 }

@@ -78,7 +78,7 @@ struct Scene {
     /// How many of the parent's first entries the archive lacks.
     missing: u64,
     /// Where the records in those entries end.
-    missing_records_end: Option<Offset>,
+    missing_records_end: Option<Cursor>,
     /// Whether the archive goes on long after the moment.
     is_earlier: bool,
 }
@@ -400,9 +400,9 @@ fn a_reader_that_had_every_record_before_the_archive_began_is_not_named() {
     scene.deliver(PARENT, 951, &lanes(&[2]));
     scene.deliver(PARENT, 960, &lanes(&[2]));
     scene.missing = 2;
-    scene.missing_records_end = Some(Offset { index: 1, ordinal: 1 });
+    scene.missing_records_end = Some(Cursor { index: 1, ordinal: 1 });
     assert_eq!(scene.notes(), "");
-    scene.missing_records_end = Some(Offset { index: 2, ordinal: 1 });
+    scene.missing_records_end = Some(Cursor { index: 2, ordinal: 1 });
     assert!(scene.notes().starts_with("trigger verify may lack changes"), "{}", scene.notes());
 }
 

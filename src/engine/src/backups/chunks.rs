@@ -86,7 +86,7 @@ async fn empty_log(Upload { node, replica, start, .. }: &Upload<'_>) -> Archived
         scanned: after,
         stamp_ms: start.now_ms,
         covered_ms: if start.is_inherited { start.now_ms - 1 } else { 0 },
-        earlier_records_end,
+        earlier_records_end: earlier_records_end.map(|end| Cursor { index: end.index, ordinal: end.ordinal }),
         ..Archived::default()
     }
 }

@@ -12,8 +12,7 @@ use crate::{
         HashRange, TableName, format,
         id::{GroupId, HistoryId, NodeId, TableId},
     },
-    partition::Offset,
-    stream::CLOCK_OFFSET_MS_MAX,
+    stream::{CLOCK_OFFSET_MS_MAX, Cursor},
     tree::CollectTree,
 };
 
@@ -137,7 +136,7 @@ pub struct Archived {
     /// Where the records end that the log had up to `start`, if that is known. A reader that has got there needs none of the entries
     /// that the archive lacks. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub earlier_records_end: Option<Offset>,
+    pub earlier_records_end: Option<Cursor>,
 }
 
 /// A copy of a partition's items, made page by page while they changed.
