@@ -3,9 +3,7 @@
 //!
 //! In a closed loop, a client begins a call when its previous one has ended. So a slow cluster gets fewer calls, and
 //! the rate is a result. In an open loop, calls begin when they are due, and latency counts from then, as users would
-//! feel it. Each client makes every n-th call; if it is busy, its next call waits, and that counts, too. A client that
-//! slept until its call was due may wake up to `WAKE_SLACK` late, because timers count milliseconds. That delay is this
-//! program's own and does not count.
+//! feel it. Each client makes every n-th call; if it is busy, its next call waits, and that counts, too (`pacer`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +24,9 @@ use super::{
     arguments::Arguments,
     dynamodb::{self, Connection, Dialer},
     output::progress,
+    pacer::Pacer,
     requests::{Keys, Operation, Random, Template},
 };
-
-const WAKE_SLACK: Duration = Duration::from_millis(2);
 
 /// Pause after a failed call, so that a dead cluster is not flooded.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
@@ -236,12 +233,6 @@ impl Plan {
         let answer = connection.call(dynamodb::Call::of(operation), template.len(), render).await?;
         Ok(Done::new(template, dynamodb::items_of(operation, answer), answer.len()))
     }
-
-    /// When call number `slot` of one client is due.
-    fn due(&self, rate: f64, client: u32, slot: u64) -> Instant {
-        let call = slot as f64 * f64::from(self.clients) + f64::from(client);
-        self.schedule.start + Duration::from_secs_f64(call / rate)
-    }
 }
 
 /// The number of items in an answer.
@@ -258,8 +249,16 @@ pub(super) async fn run(plan: Plan, live: Arc<AtomicU64>) -> Tally {
     let plan = Arc::new(plan);
     let mut clients = JoinSet::new();
     let seed = entropy();
+    let Schedule { start, until, .. } = plan.schedule;
+    let pacer = plan.rate.map(|rate| Arc::new(Pacer::new(start, rate, plan.clients)));
+    // The pacer is cancelled when this set is dropped.
+    let mut pacing = JoinSet::new();
+    if let Some(pacer) = pacer.clone() {
+        pacing.spawn(async move { pacer.run(until).await });
+    }
     for number in 0..plan.clients {
-        clients.spawn(drive(plan.clone(), number, seed.wrapping_add(u64::from(number) << 32), live.clone()));
+        let seed = seed.wrapping_add(u64::from(number) << 32);
+        clients.spawn(drive(plan.clone(), pacer.clone(), number, seed, live.clone()));
     }
     let mut sum = Tally::new();
     while let Some(tally) = clients.join_next().await {
@@ -269,22 +268,28 @@ pub(super) async fn run(plan: Plan, live: Arc<AtomicU64>) -> Tally {
 }
 
 /// Runs one client.
-async fn drive(plan: Arc<Plan>, number: u32, seed: u64, live: Arc<AtomicU64>) -> Tally {
+async fn drive(
+    plan: Arc<Plan>,
+    pacer: Option<Arc<Pacer>>,
+    number: u32,
+    seed: u64,
+    live: Arc<AtomicU64>,
+) -> Tally {
     let mut random = Random::new(seed);
     let mut tally = Tally::new();
     let mut connection = plan.dialer.as_ref().map(|dialer| dialer.connection(number as usize));
     let Schedule { measure_from, until, .. } = plan.schedule;
     let mut slot = 0;
     loop {
-        let begun = match plan.rate {
+        let begun = match &pacer {
             None => Instant::now(),
-            Some(rate) => {
-                let due = plan.due(rate, number, slot);
+            Some(pacer) => {
+                let due = pacer.due(number, slot);
                 slot += 1;
                 if due >= until {
                     break;
                 }
-                begin(due).await
+                pacer.begin(number, due).await
             }
         };
         if Instant::now() >= until {
@@ -318,16 +323,6 @@ async fn drive(plan: Arc<Plan>, number: u32, seed: u64, live: Arc<AtomicU64>) ->
         }
     }
     tally
-}
-
-/// Waits until a call is due. Returns the time from which its latency counts.
-async fn begin(due: Instant) -> Instant {
-    if Instant::now() >= due {
-        return due;
-    }
-    tokio::time::sleep_until(due).await;
-    let woken = Instant::now();
-    if woken - due <= WAKE_SLACK { woken } else { due }
 }
 
 /// The request for several items; returns the hash of the first one, too.

@@ -10,6 +10,7 @@ mod clients;
 mod commands;
 mod dynamodb;
 mod orders;
+mod pacer;
 mod report;
 mod requests;
 mod streams;

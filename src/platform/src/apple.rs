@@ -52,3 +52,13 @@ pub(super) fn files_max(hard_limit: u64) -> u64 {
 pub(super) fn memory_limit() -> Option<u64> {
     None
 }
+
+/// This system has no timer that is a file.
+pub fn open_alarm() -> Option<std::os::fd::OwnedFd> {
+    None
+}
+
+/// Errors: always, because there is no such timer.
+pub fn set_alarm(_: &std::os::fd::OwnedFd, _: std::time::Duration) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}

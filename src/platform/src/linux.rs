@@ -1,9 +1,14 @@
-//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `getrusage(2)`, `proc_pid_stat(5)`, `proc_pid_status(5)`.
+//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `getrusage(2)`, `proc_pid_stat(5)`, `proc_pid_status(5)`, `timerfd_create(2)`.
 
 use std::{
     fs::{self, File},
-    os::unix::fs::OpenOptionsExt,
+    io,
+    os::{
+        fd::{AsRawFd, FromRawFd, OwnedFd},
+        unix::fs::OpenOptionsExt,
+    },
     path::Path,
+    time::Duration,
 };
 
 use super::ProcessUsage;
@@ -16,6 +21,28 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// Opens a file for writes that bypass the system's cache, if its file system allows that.
 pub fn open_direct(path: &Path) -> Option<File> {
     File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()
+}
+
+/// A timer that is precise to microseconds, and becomes readable when it expires. `None`: the system has none.
+pub fn open_alarm() -> Option<OwnedFd> {
+    // SAFETY: the call takes no pointers.
+    let fd = unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC) };
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    (fd >= 0).then(|| unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Has a timer of [`open_alarm`] expire after this time. Until then, it is not readable.
+pub fn set_alarm(alarm: &OwnedFd, after: Duration) -> io::Result<()> {
+    // A time of zero would turn the timer off.
+    let after = after.max(Duration::from_nanos(1));
+    // SAFETY: the structure holds nothing but numbers, and zeros ask for no repetition.
+    let mut setting: libc::itimerspec = unsafe { std::mem::zeroed() };
+    setting.it_value.tv_sec = after.as_secs().try_into().map_err(io::Error::other)?;
+    setting.it_value.tv_nsec = after.subsec_nanos().into();
+    // SAFETY: `setting` outlives the call, and the former setting may be null.
+    let result =
+        unsafe { libc::timerfd_settime(alarm.as_raw_fd(), 0, &raw const setting, std::ptr::null_mut()) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// The kernel's seconds since 1970, if its clock is synchronised. Whoever sets the clock by hand ends its synchronisation.
