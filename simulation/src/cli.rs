@@ -162,10 +162,9 @@ impl Target {
             return Ok(Plan::from_seed(seed, self.scenario.unwrap_or(Scenario::Short)));
         }
         anyhow::ensure!(self.scenario.is_none(), "--scenario is for seeds: a plan knows its own");
-        if let Some(mutant) = self.target.strip_prefix(KILLER) {
-            let killer =
-                killers::read(&Workspace::here().context("run this in the repository")?.root)?.remove(mutant);
-            return Ok(killer.with_context(|| format!("{} has no plan for `{mutant}`", killers::FILE))?.plan);
+        if let Some(name) = self.target.strip_prefix(KILLER) {
+            let workspace = Workspace::here().context("run this in the repository")?;
+            return killers::plan(&killers::read(&workspace.root)?, name);
         }
         match self.target.strip_prefix(CORPUS) {
             Some(line) => corpus::plan(line.parse().with_context(|| format!("`{line}` is not a line"))?),

@@ -147,8 +147,8 @@ impl Mutants {
         if let End::Caught(catch @ Catch { expected: true, .. }) = &tried.end
             && self.record
         {
-            let plan = match killers.get(&tried.mutant).filter(|_| catch.run.starts_with(KILLER)) {
-                Some(killer) => killer.plan.clone(),
+            let plan = match catch.run.strip_prefix(KILLER) {
+                Some(name) => killers::plan(killers, name)?,
                 None => Job::named(&catch.run)?.into_plan(),
             };
             killers::record(
@@ -207,8 +207,8 @@ impl Mutants {
         Ok(Tried { mutant: mutant.name.clone(), end, seeds: 1, fail_anyway: 0, seconds })
     }
 
-    /// Runs the mutant's killer, other seeds of the same race, and then the corpus and seeds, until a run fails that passes without
-    /// the mutant.
+    /// Runs the mutant's killer, and then searches until a run fails that passes without the mutant. The search alternates between
+    /// variations of the killer and other runs: first other seeds of the same race, then the corpus and seeds.
     fn search(
         &self,
         mutant: &Mutant,
@@ -249,7 +249,12 @@ impl Mutants {
             .seeds
             .iter()
             .flat_map(|seed| known.next().into_iter().chain([Job::Seed(seed, mutant.scenario)]));
-        let mut jobs = same_race.map(|seed| Job::Seed(seed, Scenario::Races)).chain(others);
+        let others = same_race.map(|seed| Job::Seed(seed, Scenario::Races)).chain(others);
+        let variation = |number: u64| {
+            Some(Job::Known(format!("{KILLER}{}+{number}", mutant.name), killer?.varied(number).into()))
+        };
+        let mut jobs =
+            (1..).zip(others).flat_map(|(number, other)| variation(number).into_iter().chain([other]));
         let next = || (!caught.load(Ordering::Relaxed)).then(|| jobs.next()).flatten();
         pool::each(at_once, next, work, count)?;
         Ok(Tried { seconds: (now() - started).as_secs_f64(), ..tried })

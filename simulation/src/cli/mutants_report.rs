@@ -53,8 +53,9 @@ impl Report {
     /// `killer`: the run that is on record for the mutant.
     pub fn add(&mut self, mutant: &Mutant, tried: Tried, killer: Option<&Killer>) {
         if let (End::Caught(catch), Some(killer)) = (&tried.end, killer) {
-            self.outdated +=
-                usize::from(!catch.run.starts_with(KILLER) || catch.invariant != killer.invariant);
+            self.outdated += usize::from(
+                catch.run.strip_prefix(KILLER) != Some(&killer.mutant) || catch.invariant != killer.invariant,
+            );
         }
         if tried.end == End::Missed {
             self.missed.push((mutant.name.clone(), mutant.bug.clone()));

@@ -7,10 +7,13 @@ use std::{collections::BTreeMap, fs, path::Path};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::plan::Plan;
+use crate::plan::{Plan, same_race};
 
 /// The file, in the workspace.
 pub const FILE: &str = "simulation/killers.jsonl";
+
+/// The seeds of variations lie above those that people choose.
+const VARIED_ROUNDS: u64 = 1_000_000;
 
 /// One line of the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +23,26 @@ pub struct Killer {
     /// The invariant that fails first with the mutant.
     pub invariant: String,
     pub plan: Plan,
+}
+
+impl Killer {
+    /// The plan with the same clients and faults, but with other delays and another order of tasks. Variation 0 is the plan itself.
+    pub fn varied(&self, variation: u64) -> Plan {
+        // The remainder of a seed decides on encryption, and on the window of a race.
+        let seed = if variation == 0 {
+            self.plan.seed
+        } else {
+            same_race(self.plan.seed, VARIED_ROUNDS + variation)
+        };
+        Plan { seed, ..self.plan.clone() }
+    }
+}
+
+/// The plan that `MUTANT` or `MUTANT+VARIATION` names.
+pub fn plan(killers: &BTreeMap<String, Killer>, name: &str) -> anyhow::Result<Plan> {
+    let (mutant, variation) = name.split_once('+').unwrap_or((name, "0"));
+    let killer = killers.get(mutant).with_context(|| format!("{FILE} has no plan for `{mutant}`"))?;
+    Ok(killer.varied(variation.parse().with_context(|| format!("`{variation}` is not a number"))?))
 }
 
 /// All killers, by the names of their mutants.
@@ -49,6 +72,18 @@ pub fn record(workspace: &Path, killer: Killer) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use crate::{plan::Scenario, runner::mutant};
+
+    #[test]
+    fn a_variation_changes_only_the_seed_and_keeps_its_parity() {
+        let stored = Plan::from_seed(7, Scenario::Short);
+        let killer =
+            Killer { mutant: "bug".to_owned(), invariant: "gapless".to_owned(), plan: stored.clone() };
+        let killers = [("bug".to_owned(), killer)].into();
+        assert_eq!(plan(&killers, "bug").unwrap(), stored);
+        let varied = plan(&killers, "bug+2").unwrap();
+        assert!(varied.seed != 7 && varied.seed % 2 == 1);
+        assert_eq!(Plan { seed: 7, ..varied }, stored);
+    }
 
     /// If this fails, run `simulation mutants --only NAME --record`, or remove the line of a mutant that is gone.
     #[test]
