@@ -11,6 +11,7 @@ pub(super) mod handle;
 pub(super) mod queue;
 pub(super) mod reporter;
 pub(super) mod rest;
+mod returns;
 pub(super) mod term;
 mod throttle;
 
@@ -530,7 +531,6 @@ impl ReplicaLoop {
         is_schema_change: bool,
     ) {
         let batch = self.queue.on_proposed(responses.len());
-        self.group.set_steady(batch.is_steady);
         self.overlay.propose();
         let compresses = self.context.catalog.borrow().format >= format::COMPRESSION;
         let entry = if compresses { entry::compress(entry) } else { entry };

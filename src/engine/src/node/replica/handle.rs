@@ -229,6 +229,7 @@ impl Replica {
     ) -> Result<oneshot::Receiver<WriteResult>, Error> {
         self.load.record();
         self.load.record_key(&write.key);
+        self.batcher.on_arrival();
         let (reply, response) = oneshot::channel();
         let arrival = Arrival { at: arrived, answer_by: caller_deadline() };
         match self.queue.try_send(ReplicaRequest::Write(Box::new(write), reply, arrival)) {
@@ -242,6 +243,7 @@ impl Replica {
     pub(crate) async fn execute_step(&self, step: TransactionStep) -> Result<StepResult, Error> {
         self.load.record();
         step.keys().into_iter().take(1).for_each(|key| self.load.record_key(key));
+        self.batcher.on_arrival();
         let (reply, response) = oneshot::channel();
         self.enqueue(ReplicaRequest::Step(Box::new(step), reply, Instant::now())).await?;
         response.await.map_err(|_| Error::Unknown)?

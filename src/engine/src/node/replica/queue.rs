@@ -6,12 +6,16 @@
 //! common *batching window*, and all propose at its end: once their previous entries are applied and most of those
 //! entries' writers have sent their next request.
 //!
-//! A table that is not busy never waits, and no table waits for another.
+//! A table that is not busy never waits, and no table waits for another. Nor does a window wait for writers that do not come back
+//! (`returns`).
 
 use std::{
     collections::VecDeque,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -20,6 +24,8 @@ use tokio::{
     task::yield_now,
     time::{Instant, sleep_until},
 };
+
+use super::returns::{Arrivals, Returns};
 
 /// Requests that may wait for a replica; further writes are refused.
 const QUEUE_WRITES_MAX: usize = 4096;
@@ -31,55 +37,59 @@ const BUSY_WRITERS_MIN: usize = 8;
 const WINDOW_REQUESTS_MAX: usize = 64;
 /// The longest that a window waits for its entries to be applied: one of the partitions may have lost its quorum.
 const ENTRY_WAIT_MAX: Duration = Duration::from_millis(20);
-/// After that, it waits for the writers as long as the entries took (twice as long under steady load), up to this
-/// limit.
+/// The longest that it then waits for the writers.
 const WRITER_WAIT_MAX: Duration = Duration::from_millis(10);
-/// A table is under steady load after this many busy windows; each other window subtracts one. A client that writes a
-/// few batches and reads them back does not reach it.
-const STEADY_WINDOWS: u32 = 16;
-/// A longer pause between two windows ends steady load.
-const STEADY_PAUSE_MAX: Duration = Duration::from_millis(25);
 
 /// Batches the writes of one table on this node.
 #[derive(Default)]
 pub(crate) struct WriteBatcher {
     window: Mutex<Window>,
+    /// How many writes and steps of transactions have arrived.
+    arrivals: AtomicU64,
     /// Notified when a window has started, or all its entries have finished.
     changed: Notify,
 }
 
+/// A point in time, and how many requests had arrived by then.
+#[derive(Clone, Copy)]
+struct Mark {
+    at: Instant,
+    arrivals: u64,
+}
+
+impl Default for Mark {
+    fn default() -> Self {
+        Self { at: Instant::now(), arrivals: 0 }
+    }
+}
+
+impl Mark {
+    fn since(self, earlier: Self) -> Arrivals {
+        let count = self.arrivals.saturating_sub(earlier.arrivals);
+        Arrivals { count, within: self.at.saturating_duration_since(earlier.at) }
+    }
+}
+
 /// The current batching window. It starts when the writes of the previous one are proposed.
+#[derive(Default)]
 struct Window {
     number: u64,
-    started: Instant,
+    started: Mark,
     /// How many of its entries are in flight.
     entries: usize,
     /// When an entry was last applied, or failed.
-    last_finished: Instant,
+    last_finished: Mark,
     /// The most writers that were seen since it began.
     writers: usize,
     /// Requests in flight, also of earlier windows.
     in_flight: usize,
     /// Requests that wait for the next window.
     waiting: usize,
-    /// Rises with each busy window, up to twice [`STEADY_WINDOWS`], and falls with the others.
-    load: u32,
-}
-
-impl Default for Window {
-    fn default() -> Self {
-        let now = Instant::now();
-        Self {
-            number: 0,
-            started: now,
-            entries: 0,
-            last_finished: now,
-            writers: 0,
-            in_flight: 0,
-            waiting: 0,
-            load: 0,
-        }
-    }
+    /// Whether it has waited for writers.
+    has_waited: bool,
+    /// The arrivals while the previous window waited for writers, until that wait is judged.
+    previous_wait: Option<Arrivals>,
+    returns: Returns,
 }
 
 impl Window {
@@ -94,31 +104,42 @@ impl Window {
             return None;
         }
         if self.entries > 0 {
-            return Some(self.started + ENTRY_WAIT_MAX);
+            return Some(self.started.at + ENTRY_WAIT_MAX);
         }
-        let took = self.last_finished.saturating_duration_since(self.started);
-        let delay = if self.is_steady() { 2 * took } else { took };
-        (self.waiting < self.writers * 7 / 8).then(|| self.last_finished + delay.min(WRITER_WAIT_MAX))
+        let took = self.last_finished.since(self.started).within;
+        let patience = self.returns.patience(took)?.min(WRITER_WAIT_MAX);
+        (self.waiting < self.writers * 7 / 8).then(|| self.last_finished.at + patience)
     }
 
-    fn is_steady(&self) -> bool {
-        self.load >= STEADY_WINDOWS
-    }
-
-    fn start_next(&mut self, now: Instant) {
-        self.load = match self.writers {
-            _ if self.in_flight == 0 && now - self.last_finished > STEADY_PAUSE_MAX => 0,
-            ..BUSY_WRITERS_MIN => self.load.saturating_sub(1),
-            _ => (self.load + 1).min(2 * STEADY_WINDOWS),
-        };
-        (self.number, self.started) = (self.number + 1, now);
+    fn start_next(&mut self, now: Mark) {
+        if self.writers >= BUSY_WRITERS_MIN {
+            self.returns.on_busy_window();
+        }
+        self.previous_wait = std::mem::take(&mut self.has_waited).then(|| now.since(self.last_finished));
+        self.number += 1;
+        self.started = now;
         (self.entries, self.writers, self.waiting) = (0, 0, 0);
+    }
+
+    fn on_entries_finished(&mut self) {
+        if let Some(waiting) = self.previous_wait.take() {
+            self.returns.on_waited(waiting, self.last_finished.since(self.started));
+        }
     }
 }
 
 impl WriteBatcher {
     fn window(&self) -> MutexGuard<'_, Window> {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts a write, or a step of a transaction.
+    pub(crate) fn on_arrival(&self) {
+        self.arrivals.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn now(&self) -> Mark {
+        Mark { at: Instant::now(), arrivals: self.arrivals.load(Ordering::Relaxed) }
     }
 
     /// Adds waiting requests to window `number`. Returns their deadline; `None`: the wait is over.
@@ -129,14 +150,16 @@ impl WriteBatcher {
         }
         window.waiting += more;
         window.count_writers(0);
-        window.deadline().filter(|at| *at > Instant::now())
+        let deadline = window.deadline().filter(|at| *at > Instant::now())?;
+        window.has_waited |= window.entries == 0;
+        Some(deadline)
     }
 
     /// Starts the window after `number`, unless another partition already has.
     fn advance(&self, number: u64) {
         let mut window = self.window();
         if window.number == number {
-            window.start_next(Instant::now());
+            window.start_next(self.now());
             drop(window);
             self.changed.notify_waiters();
         }
@@ -148,18 +171,17 @@ pub(crate) struct BatchGuard {
     batcher: Arc<WriteBatcher>,
     number: u64,
     requests: usize,
-    /// Whether the table is under steady load.
-    pub is_steady: bool,
 }
 
 impl Drop for BatchGuard {
     fn drop(&mut self) {
         let mut window = self.batcher.window();
         window.in_flight -= self.requests;
-        window.last_finished = Instant::now();
+        window.last_finished = self.batcher.now();
         if window.number == self.number {
             window.entries -= 1;
             if window.entries == 0 {
+                window.on_entries_finished();
                 drop(window);
                 self.batcher.changed.notify_waiters();
             }
@@ -185,12 +207,7 @@ impl<Request> Queue<Request> {
         window.entries += 1;
         window.in_flight += requests;
         window.count_writers(0);
-        BatchGuard {
-            batcher: self.batcher.clone(),
-            number: window.number,
-            requests,
-            is_steady: window.is_steady(),
-        }
+        BatchGuard { batcher: self.batcher.clone(), number: window.number, requests }
     }
 
     /// Records that the entry is applied.
@@ -261,20 +278,28 @@ mod tests {
         [(); 2].map(|()| Queue::new(batcher.clone())).map(|(sender, queue)| Partition { sender, queue })
     }
 
-    fn send(sender: &mpsc::Sender<()>, requests: usize) {
-        (0..requests).for_each(|_| sender.try_send(()).expect("the queue is not full"));
+    fn send(sender: &mpsc::Sender<()>, batcher: &WriteBatcher, requests: usize) {
+        for _ in 0..requests {
+            batcher.on_arrival();
+            sender.try_send(()).expect("the queue is not full");
+        }
     }
 
     impl Partition {
+        fn send(&self, requests: usize) {
+            send(&self.sender, &self.queue.batcher, requests);
+        }
+
         /// Sends `each_ms` requests per millisecond. Returns the size of the next batch, and how long it took to
         /// collect.
         async fn gathered(&mut self, each_ms: usize) -> (usize, Duration) {
             let (started, mut backlog) = (Instant::now(), VecDeque::new());
+            let batcher = self.queue.batcher.clone();
             let writers = async {
                 let mut ticks = tokio::time::interval(MS);
                 loop {
                     ticks.tick().await;
-                    send(&self.sender, each_ms);
+                    send(&self.sender, &batcher, each_ms);
                 }
             };
             tokio::select! {
@@ -285,13 +310,11 @@ mod tests {
             (backlog.len(), started.elapsed())
         }
 
-        /// Simulates an entry for this many writers. Returns whether the load was steady.
-        async fn commit(&self, writers: usize, takes: Duration) -> bool {
+        /// Simulates an entry for this many writers.
+        async fn commit(&self, writers: usize, takes: Duration) {
             let batch = self.queue.on_proposed(writers);
-            let is_steady = batch.is_steady;
             advance(takes).await;
             self.queue.on_applied(batch);
-            is_steady
         }
     }
 
@@ -309,13 +332,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn under_steady_load_a_table_waits_twice_as_long() {
+    async fn a_table_waits_twice_as_long_once_its_writers_have_come_back() {
         let [mut partition, _] = table();
-        for window in 0..=STEADY_WINDOWS {
+        let mut waits = Vec::new();
+        for _ in 0..6 {
             partition.commit(50, 2 * MS).await;
-            let (_, waited) = partition.gathered(2).await;
-            assert_eq!(waited, if window < STEADY_WINDOWS { 2 * MS } else { 4 * MS });
+            waits.push(partition.gathered(2).await.1.as_millis());
         }
+        assert_eq!(waits, [2, 2, 2, 4, 4, 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_table_stops_waiting_for_writers_that_arrive_at_an_even_rate() {
+        let [mut partition, _] = table();
+        let mut waits = Vec::new();
+        for _ in 0..4 {
+            let batch = partition.queue.on_proposed(20);
+            partition.send(20);
+            advance(10 * MS).await;
+            partition.queue.on_applied(batch);
+            waits.push(partition.gathered(2).await.1.as_millis());
+        }
+        assert_eq!(waits, [7, 0, 0, 0]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -338,23 +376,5 @@ mod tests {
         let [stuck, mut other] = table();
         let _batch = stuck.queue.on_proposed(8);
         assert_eq!(other.gathered(WINDOW_REQUESTS_MAX / 2).await, (WINDOW_REQUESTS_MAX, MS));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn load_is_steady_after_many_busy_windows_until_a_pause_or_small_ones() {
-        let [mut partition, _] = table();
-        let mut is_steady_at = async |writers, pause| {
-            advance(pause).await;
-            partition.gathered(writers).await;
-            partition.commit(writers, MS).await
-        };
-        for window in 1..=STEADY_WINDOWS {
-            assert_eq!(is_steady_at(BUSY_WRITERS_MIN, MS).await, window == STEADY_WINDOWS);
-        }
-        assert!(is_steady_at(1, 2 * MS).await, "the last window was busy");
-        assert!(is_steady_at(1, 2 * MS).await);
-        assert!(!is_steady_at(1, 2 * MS).await);
-        assert!(is_steady_at(BUSY_WRITERS_MIN, MS).await);
-        assert!(!is_steady_at(BUSY_WRITERS_MIN, STEADY_PAUSE_MAX + MS).await);
     }
 }
