@@ -2,34 +2,26 @@
 //!
 //! After each commit, openraft sends every follower a request without entries: a commit notification. It costs nearly
 //! as much as a request with entries, and the next entry or heartbeat carries the same information. It matters only to
-//! reads from the follower, so:
+//! reads from the follower.
 //!
-//! - A follower that has served no read for many entries reports that in its responses, and gets no notifications. The
-//!   next reads go to the leader until the follower has caught up ([`Group::record_read`]). A stream reader that starts
-//!   waiting there may get its first record one heartbeat late.
-//! - Under steady load, the notification is skipped if the next entry follows soon.
+//! So a follower that has served no read for many entries reports that in its responses, and gets no notifications. The next
+//! reads go to the leader until the follower has caught up ([`Group::record_read`]). As soon as a response says that the follower
+//! is read again, the leader sends the notification that it has skipped last. No timer stands between a commit and a reader.
 //!
 //! openraft tracks the positions in responses, so it needs no response to a skipped request.
 
-use std::{
-    future::ready,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{Group, lazy, type_config::TypeConfig};
 
 /// A follower counts as unread after so many appends without a read.
 const UNREAD_APPENDS: u32 = 64;
-/// How long a group under steady load waits for an entry that can carry the commit index.
-const COMMIT_DELAY_MAX: Duration = Duration::from_millis(20);
+
+type Request = AppendEntriesRequest<TypeConfig>;
 
 /// Tracks whether a follower serves reads.
 #[derive(Default)]
@@ -93,50 +85,52 @@ impl Group {
     pub fn record_read(&self) -> Missed {
         self.reads.on_read()
     }
+}
 
-    /// Sets whether entries follow each other closely. If so, followers learn of each commit with the next entry, or at
-    /// most 20 ms later.
-    pub fn set_steady(&self, is_steady: bool) {
-        if !self.is_steady.swap(is_steady, Ordering::Relaxed) && is_steady {
-            tracing::debug!(group = self.id().0, "commits travel with the next entry");
+/// On the leader: whether a follower last reported itself as unread. Clones share the value.
+#[derive(Clone, Default)]
+pub(super) struct Unread(watch::Sender<bool>);
+
+impl Unread {
+    pub(crate) fn get(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    pub(crate) fn set(&self, is_unread: bool) {
+        if self.get() != is_unread {
+            self.0.send_replace(is_unread);
         }
     }
-}
 
-/// Decides which commit notifications the leader sends to a follower.
-#[derive(Clone)]
-pub(super) struct CommitFilter {
-    /// Whether the leader expects to propose another entry right after its last.
-    pub is_steady: Arc<AtomicBool>,
-    /// Whether the follower last reported itself as unread.
-    pub is_unread: Arc<AtomicBool>,
-}
+    /// Returns once somebody reads from the follower.
+    pub(crate) async fn until_read(&self) {
+        let _ = self.0.subscribe().wait_for(|is_unread| !is_unread).await; // the sender is right here
+    }
 
-impl CommitFilter {
-    /// Drops unneeded notifications. The first request of a stream may be a probe, and is always sent.
-    pub(crate) fn apply(
+    /// Drops the commit notifications that the follower does not need. The first request of a stream may be a probe, and is always sent.
+    pub(crate) fn skip_notifications(
         self,
-        requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
-        let (Self { is_steady, is_unread }, mut is_first) = (self, true);
-        let needed = requests.filter(move |request| {
-            let is_needed = std::mem::take(&mut is_first) || !request.entries.is_empty();
-            ready(is_needed || !is_unread.load(Ordering::Relaxed))
-        });
-        stream::unfold((needed.fuse(), is_steady), |(mut requests, is_steady)| async move {
+        requests: impl Stream<Item = Request> + Unpin,
+    ) -> impl Stream<Item = Request> {
+        stream::unfold((self, requests.fuse(), true), |(unread, mut requests, is_first)| async move {
             let mut request = requests.next().await?;
-            if request.entries.is_empty() && is_steady.load(Ordering::Relaxed) {
-                // The next request starts at the same position, and carries the commit index, too.
-                let next = tokio::time::timeout(COMMIT_DELAY_MAX, requests.next()).await;
-                request = next.ok().flatten().unwrap_or(request);
+            while !is_first && request.entries.is_empty() && unread.get() {
+                tokio::select! {
+                    biased;
+                    // The next request starts at the same position, and carries the commit index, too.
+                    next = requests.next() => request = next?,
+                    () = unread.until_read() => {}
+                }
             }
-            Some((request, (requests, is_steady)))
+            Some((request, (unread, requests, false)))
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::FutureExt;
     use openraft::EntryPayload;
     use tokio::time::{advance, sleep_until};
@@ -145,38 +139,43 @@ mod tests {
     use super::*;
     use crate::type_config::{Entry, log_id, vote};
 
-    /// Filters requests that arrive at these times, ms, with or without an entry. Returns the time and number of each
-    /// one that is sent.
-    async fn sent(is_steady: bool, is_unread: bool, requests: &[(u64, bool)]) -> Vec<(u128, u64)> {
+    /// Filters requests that arrive at these times, ms, with or without an entry. The follower is unread until `read_ms`. Returns the
+    /// time and number of each request that is sent.
+    async fn sent(read_ms: u64, requests: &[(u64, bool)]) -> Vec<(u128, u64)> {
         let start = Instant::now();
+        // No real time passes until something is due: the clock is paused.
+        let until = |ms: u64| sleep_until(start + Duration::from_millis(ms));
         let request = |(number, (at_ms, has_entry)): (u64, &(u64, bool))| {
             let id = log_id(Position::new(1, number));
             let entries = has_entry.then_some(Entry { log_id: id, payload: EntryPayload::Blank });
             let (vote, entries) = (vote(1, 1, true), entries.into_iter().collect());
             let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: Some(id) };
-            // No real time passes until the request is due: the clock is paused.
-            sleep_until(start + Duration::from_millis(*at_ms)).map(|()| request)
+            until(*at_ms).map(|()| request)
         };
         let requests = Box::pin(stream::iter((0..).zip(requests)).then(request));
-        let filter =
-            CommitFilter { is_steady: Arc::new(is_steady.into()), is_unread: Arc::new(is_unread.into()) };
-        let sent = filter.apply(requests);
-        sent.map(|sent| (start.elapsed().as_millis(), sent.leader_commit.expect("all have one").index))
-            .collect()
-            .await
+        let unread = Unread::default();
+        unread.set(read_ms > 0);
+        let sent = unread.clone().skip_notifications(requests);
+        let sent =
+            sent.map(|sent| (start.elapsed().as_millis(), sent.leader_commit.expect("all have one").index));
+        tokio::join!(sent.collect(), until(read_ms).map(|()| unread.set(false))).0
     }
 
+    const REQUESTS: [(u64, bool); 5] = [(0, false), (1, true), (2, false), (50, true), (52, false)];
+
     #[tokio::test(start_paused = true)]
-    async fn steady_load_sends_a_commit_with_the_next_entry_or_a_little_later() {
-        let requests = [(0, true), (2, false), (3, true), (5, false), (50, true), (52, false)];
-        assert_eq!(sent(true, false, &requests).await, [(0, 0), (3, 2), (25, 3), (50, 4), (52, 5)]);
-        assert_eq!(sent(false, false, &requests).await, [(0, 0), (2, 1), (3, 2), (5, 3), (50, 4), (52, 5)]);
+    async fn a_follower_that_is_read_gets_every_notification_at_once() {
+        assert_eq!(sent(0, &REQUESTS).await, [(0, 0), (1, 1), (2, 2), (50, 3), (52, 4)]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_unread_follower_gets_only_probes_and_entries() {
-        let requests = [(0, false), (1, true), (2, false), (50, true), (52, false)];
-        assert_eq!(sent(false, true, &requests).await, [(0, 0), (1, 1), (50, 3)]);
+        assert_eq!(sent(100, &REQUESTS).await, [(0, 0), (1, 1), (50, 3)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_skipped_notification_is_sent_once_the_follower_is_read() {
+        assert_eq!(sent(3, &REQUESTS).await, [(0, 0), (1, 1), (3, 2), (50, 3), (52, 4)]);
     }
 
     #[tokio::test(start_paused = true)]

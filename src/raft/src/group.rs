@@ -5,7 +5,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -132,7 +132,6 @@ pub struct Group {
     rival: Rival,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     offers: watch::Sender<()>,
-    pub(super) is_steady: Arc<AtomicBool>,
     pub(super) reads: Arc<ReadTracker>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
@@ -211,7 +210,7 @@ fn propose_error(reason: ForwardReason) -> ProposeError {
 }
 
 impl Group {
-    /// Starts this node's member.
+    /// Starts this node's member. openraft's tasks run on the group's thread.
     pub fn start(config: GroupConfig) -> BoxFuture<'static, io::Result<Self>> {
         Box::pin(Self::open(config))
     }
@@ -224,7 +223,7 @@ impl Group {
         let raft_config = Arc::new(raft_config(config.group, options, is_asleep)?);
         let node = config.peers.local_node().node.0;
         let acks = AckTracker::new(config.monotonic);
-        let (offers, is_steady) = (watch::Sender::new(()), Arc::<AtomicBool>::default());
+        let offers = watch::Sender::new(());
         let shared_leadership = Arc::<OnceLock<Leadership>>::default();
         let backlogs = Backlogs::default();
         let damaged = DamagedMembers::default();
@@ -241,7 +240,6 @@ impl Group {
             backoff: config.log_store.backoff.clone(),
             rival: rival.clone(),
             offers: offers.clone(),
-            is_steady: is_steady.clone(),
             ranking: Default::default(),
         };
         let (now, jitter) = (Instant::now(), election_jitter(node, config.group, options));
@@ -272,7 +270,6 @@ impl Group {
             damaged,
             rival,
             offers,
-            is_steady,
             reads: Arc::default(),
             lease_ms,
             votes_from,

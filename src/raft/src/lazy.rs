@@ -2,31 +2,35 @@
 //!
 //! A commit needs the leader and one follower. The other follower would spend a message, a wake-up and a sync on each
 //! entry, which is a third of the cost of a write that travels alone. So while it keeps answering last, and nobody reads
-//! from it (`commits`), it is *lazy*: it gets one append per [`INTERVAL`]. An entry that is not committed without it in
-//! time is sent at once, and ends that.
+//! from it (`commits`), it is *lazy*: it gets one append per [`INTERVAL`]. An entry whose commit takes much longer
+//! than usual is sent at once, and ends that.
 //!
 //! Raft sees only a slow network. Source: "thrifty" operation in Moraru et al., "There Is More Consensus in Egalitarian
 //! Parliaments".
 
 use std::{
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 use watertable_core::model::id::NodeId;
 
-use super::type_config::{TypeConfig, payload_bytes};
+use super::{
+    commits::Unread,
+    type_config::{TypeConfig, payload_bytes},
+};
 
 /// The time between two appends to a lazy follower. Short enough that they replace heartbeats.
 pub(super) const INTERVAL: Duration = Duration::from_millis(40);
-/// How long an entry may take to be committed without the lazy follower.
-const COMMIT_TIMEOUT: Duration = Duration::from_millis(3);
+/// Without the lazy follower, a commit may take this many times as long as usual.
+const COMMIT_TIMEOUT_FACTOR: u32 = 2;
+/// It may always take this long: a busy machine delays even the fastest commits.
+const COMMIT_TIMEOUT_MIN: Duration = Duration::from_millis(3);
+/// Each commit counts for this part of the usual time.
+const SMOOTHING: u32 = 8;
 /// A batch of this size is sent at once.
 const BATCH_BYTES: usize = 256 * 1024;
 /// A follower is the slower one once it has answered last this many times more than the others have.
@@ -70,54 +74,106 @@ impl Ranking {
     }
 }
 
+/// Measures how long commits take, from the requests to a follower.
+#[derive(Default)]
+struct CommitTimes {
+    /// The index of the entry that is being timed, and when it was first seen.
+    timed: Option<(u64, Instant)>,
+    /// The moving average.
+    usual: Option<Duration>,
+}
+
+impl CommitTimes {
+    fn observe(&mut self, request: &Request) {
+        let committed = request.leader_commit.map(|at| at.index);
+        if let Some((_, seen)) = self.timed.take_if(|(index, _)| committed >= Some(*index)) {
+            // One commit that hangs must not hide the next stall.
+            let took = seen.elapsed().min(INTERVAL);
+            self.usual = Some(self.usual.map_or(took, |usual| (usual * (SMOOTHING - 1) + took) / SMOOTHING));
+        }
+        let last = request.entries.last().map(|entry| entry.log_id.index);
+        if self.timed.is_none() && last > committed {
+            self.timed = last.map(|index| (index, Instant::now()));
+        }
+    }
+
+    /// How long a commit may take without the lazy follower. That is also the pause when the other follower stalls.
+    fn timeout(&self) -> Duration {
+        COMMIT_TIMEOUT_MIN.max(self.usual.unwrap_or_default() * COMMIT_TIMEOUT_FACTOR)
+    }
+}
+
 /// Batches the requests to one follower while it is lazy.
 #[derive(Clone)]
 pub(super) struct Batcher {
     pub follower: NodeId,
     pub ranking: Ranking,
-    /// Whether the follower last reported itself as unread.
-    pub is_unread: Arc<AtomicBool>,
+    pub unread: Unread,
+}
+
+/// The state of one stream of batches.
+struct Batches<S> {
+    batcher: Batcher,
+    requests: S,
+    commit_times: CommitTimes,
+    /// When the next batch is sent. `None`: no entry was sent yet.
+    due: Option<Instant>,
 }
 
 impl Batcher {
     /// Merges consecutive requests. The first one after a pause is never delayed.
     pub(crate) fn apply(self, requests: impl Stream<Item = Request> + Unpin) -> impl Stream<Item = Request> {
-        stream::unfold((self, requests.fuse(), None), |(this, mut requests, mut due)| async move {
-            let mut request = requests.next().await?;
-            if !request.entries.is_empty() {
-                if let Some(due) = due {
-                    this.collect(&mut request, &mut requests, due).await;
-                }
-                due = Some(Instant::now() + INTERVAL);
-            }
-            Some((request, (this, requests, due)))
-        })
+        let batches = Batches {
+            batcher: self,
+            requests: requests.fuse(),
+            commit_times: CommitTimes::default(),
+            due: None,
+        };
+        stream::unfold(batches, |mut batches| async move { Some((batches.next().await?, batches)) })
     }
 
     fn is_lazy(&self) -> bool {
-        self.is_unread.load(Ordering::Relaxed) && self.ranking.is_slower(self.follower)
+        self.unread.get() && self.ranking.is_slower(self.follower)
+    }
+}
+
+impl<S: Stream<Item = Request> + Unpin> Batches<S> {
+    async fn next(&mut self) -> Option<Request> {
+        let mut request = self.requests.next().await?;
+        self.commit_times.observe(&request);
+        if !request.entries.is_empty() {
+            if let Some(due) = self.due {
+                self.collect(&mut request, due).await;
+            }
+            self.due = Some(Instant::now() + INTERVAL);
+        }
+        Some(request)
     }
 
     /// Adds the following requests to `batch`, until it has to be sent.
-    async fn collect(
-        &self,
-        batch: &mut Request,
-        requests: &mut (impl Stream<Item = Request> + Unpin),
-        due: Instant,
-    ) {
-        let (mut bytes, mut commit_by) = (batch.entries.iter().map(payload_bytes).sum::<usize>(), None);
-        while bytes < BATCH_BYTES && self.is_lazy() && Instant::now() < due {
+    async fn collect(&mut self, batch: &mut Request, due: Instant) {
+        let Self { batcher, requests, commit_times, .. } = self;
+        let mut bytes: usize = batch.entries.iter().map(payload_bytes).sum();
+        let mut commit_by = None;
+        while bytes < BATCH_BYTES && batcher.is_lazy() && Instant::now() < due {
             let is_committed = batch.leader_commit >= batch.entries.last().map(|entry| entry.log_id);
-            commit_by = (!is_committed).then(|| commit_by.unwrap_or_else(|| Instant::now() + COMMIT_TIMEOUT));
+            commit_by =
+                (!is_committed).then(|| commit_by.unwrap_or_else(|| Instant::now() + commit_times.timeout()));
             let deadline = commit_by.map_or(due, |commit_by| commit_by.min(due));
-            let Ok(next) = timeout_at(deadline, requests.next()).await else {
-                if deadline < due {
-                    tracing::debug!(follower = self.follower.0, "a commit needs the lazy follower");
-                    self.ranking.standings().slower = None;
+            let next = tokio::select! {
+                biased;
+                next = requests.next() => next,
+                () = batcher.unread.until_read() => None,
+                () = sleep_until(deadline) => {
+                    if deadline < due {
+                        tracing::debug!(follower = batcher.follower.0, "a commit needs the lazy follower");
+                        batcher.ranking.standings().slower = None;
+                    }
+                    None
                 }
-                return;
             };
             let Some(next) = next else { return };
+            commit_times.observe(&next);
             if next.leader_commit > batch.leader_commit {
                 commit_by = None;
             }
@@ -132,7 +188,6 @@ impl Batcher {
 mod tests {
     use futures::FutureExt;
     use openraft::EntryPayload;
-    use tokio::time::sleep_until;
     use watertable_core::model::id::Position;
 
     use super::*;
@@ -157,7 +212,9 @@ mod tests {
     fn batcher(follower: NodeId, is_unread: bool) -> Batcher {
         let ranking = Ranking::default();
         race(&ranking, [FAST, SLOW], LEAD);
-        Batcher { follower, ranking, is_unread: Arc::new(is_unread.into()) }
+        let unread = Unread::default();
+        unread.set(is_unread);
+        Batcher { follower, ranking, unread }
     }
 
     /// Batches events that happen at these times, ms. Returns the time and the entries of each append.
@@ -231,5 +288,25 @@ mod tests {
             sent(&batcher(SLOW, true), &events).await,
             [(0, vec![1]), (23, vec![2, 3]), (30, vec![4])]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_for_a_commit_follows_the_usual_commit_time() {
+        let slow = |(index, at): (u64, u64)| [(at, Event::Entry(index, 10)), (at + 8, Event::Commit(index))];
+        let mut events: Vec<_> = (1..).zip([0, 10, 20, 30]).flat_map(slow).collect();
+        events.extend([(45, Event::Entry(5, 10)), (200, Event::Commit(5))]);
+        assert_eq!(
+            sent(&batcher(SLOW, true), &events).await,
+            [(0, vec![1]), (40, vec![2, 3, 4]), (61, vec![5])]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_is_sent_once_the_follower_is_read() {
+        let batcher = batcher(SLOW, true);
+        let read = tokio::time::sleep(Duration::from_millis(15)).map(|()| batcher.unread.set(false));
+        let events = committed(&[0, 10, 200], 10);
+        let (sent, ()) = tokio::join!(sent(&batcher, &events), read);
+        assert_eq!(sent, [(0, vec![1]), (15, vec![2]), (200, vec![3])]);
     }
 }

@@ -18,7 +18,7 @@
 //!   the whole retained stream. The replica that needs a snapshot pulls it, chunk by chunk (`snapshot`).
 //! - *Idle groups sleep*: they stop ticking on all replicas and cost nothing. A request wakes a group, and so does the
 //!   death of its leader's node (`sleep`).
-//! - *Commit notifications* are sent only to followers that serve reads, and only if no entry follows soon (`commits`).
+//! - *Commit notifications* are sent only to followers that serve reads (`commits`).
 //! - *The slower follower gets its entries in batches*, while commits do not need it and nobody reads from it (`lazy`).
 //! - *A member whose log is level may be far from having applied it.* Until it has, it is not caught up (`backlog`).
 //! - *Slow disks make slow elections*, which must not be cut short by the next (`backoff`).

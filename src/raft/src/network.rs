@@ -2,10 +2,7 @@
 
 use std::{
     future::{Future, ready},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -28,7 +25,7 @@ use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, message::Body};
 use super::{
     backlog::Backlogs,
     backoff::Backoff,
-    commits::CommitFilter,
+    commits::Unread,
     damaged::DamagedMembers,
     lazy::{Batcher, Ranking},
     leadership::Leadership,
@@ -62,8 +59,6 @@ pub(super) struct NetworkFactory {
     pub rival: Rival,
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     pub offers: watch::Sender<()>,
-    /// Whether the leader expects to propose another entry right after its last.
-    pub is_steady: Arc<AtomicBool>,
     pub ranking: Ranking,
     pub throttle: Arc<Throttle>,
     /// Set once the member has started.
@@ -81,7 +76,6 @@ pub(super) struct Network {
     backoff: Backoff,
     rival: Rival,
     offers: watch::Sender<()>,
-    commit_filter: CommitFilter,
     batcher: Batcher,
     throttle: Arc<Throttle>,
     leadership: Arc<OnceLock<Leadership>>,
@@ -102,14 +96,12 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             backoff,
             rival,
             offers,
-            is_steady,
             ranking,
             throttle,
             leadership,
         } = self.clone();
-        let commit_filter = CommitFilter { is_steady, is_unread: Arc::default() };
         let (target, history_end) = (NodeId(target), OnceLock::new());
-        let batcher = Batcher { follower: target, ranking, is_unread: commit_filter.is_unread.clone() };
+        let batcher = Batcher { follower: target, ranking, unread: Unread::default() };
         Network {
             peers,
             group,
@@ -120,7 +112,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             backoff,
             rival,
             offers,
-            commit_filter,
             batcher,
             throttle,
             leadership,
@@ -174,13 +165,13 @@ impl Network {
         let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
         let (acks, backlogs) = (self.acks.clone(), self.backlogs.clone());
         let damaged = self.damaged.clone();
-        let Batcher { follower, ranking, is_unread } = self.batcher.clone();
+        let Batcher { follower, ranking, unread } = self.batcher.clone();
         let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
         let bounds = Bounds::of(&request);
         let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
         pending.map(move |response| {
             let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
-            is_unread.store(response.is_unread, Ordering::Relaxed);
+            unread.set(response.is_unread);
             backlogs.record(follower, response.has_backlog);
             damaged.record(follower, response.is_damaged);
             let result = protocol::append_result_from_wire(response.result.ok_or_else(unexpected)?, bounds);
@@ -221,7 +212,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     {
         let this = &*self;
         let mut is_first = true;
-        let responses = (self.commit_filter.clone().apply(Box::pin(self.batcher.clone().apply(input))))
+        let batched = Box::pin(self.batcher.clone().apply(input));
+        let needed = self.batcher.unread.clone().skip_notifications(batched);
+        let responses = needed
             .filter_map(move |request| {
                 // After the first request, one without entries is only a commit notification. If it is lost, the next
                 // heartbeat replaces it.
