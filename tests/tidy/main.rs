@@ -27,12 +27,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("log", "model::id encryption platform"),
     ("storage", "model partition undo encryption platform"),
     ("rpc", "model expression partition stream catalog"),
-    ("peers", "model rpc"),
+    ("threads", "model::id"),
+    ("peers", "model rpc threads"),
     ("http_client", "rpc"),
     ("tls", "catalog rpc"),
     ("raft", "model expression partition stream encryption log storage rpc peers"),
     ("sdk", "access rpc http_client"),
-    ("runtime", "model partition::Observer encryption log storage rpc access tls platform sdk"),
+    ("runtime", "model partition::Observer encryption log storage rpc access tls platform sdk threads"),
     ("objects", "rpc http_client sdk"),
     ("archive", "model partition catalog encryption objects runtime"),
     ("health", "model stream catalog"),
@@ -41,7 +42,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("telemetry", "model platform"),
     (
         "node",
-        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects search platform",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects search platform threads",
     ),
     ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft rpc runtime storage node"),
@@ -68,7 +69,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("console", ""),
     (
         "server",
-        "model access catalog rpc runtime health node controller feeds operations aws dynamodb lambda grpc console tls guard telemetry backups",
+        "model access catalog rpc runtime health node controller feeds operations aws dynamodb lambda grpc console tls guard telemetry backups peers",
     ),
     ("client", "model stream access rpc"),
     ("config", "rpc runtime tls objects sdk"),
@@ -76,12 +77,12 @@ const LAYERS: &[(&str, &str)] = &[
     ("template", ""),
     ("follow", "model catalog::FOLLOWER_TAG sdk"),
     ("sink", "model stream delivery rpc client http_client"),
-    ("bench", "model rpc client terminal"),
+    ("bench", "model rpc client terminal platform"),
     ("bulk", "model partiql stream rpc client import terminal"),
     ("daemon", "rpc terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink threads",
     ),
 ];
 

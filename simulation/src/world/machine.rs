@@ -348,6 +348,7 @@ impl Machine {
             listen: Arc::new(|address| listen(address).boxed()),
             is_clock_synchronised: Arc::new(|| false),
             connections_max: 1000,
+            group_threads: Default::default(),
             blocking: Arc::new(|work| work()),
             flushing: Arc::new(move |work| flush_unless_stalled(&store, work)),
             observer: Some(self.observer.clone()),

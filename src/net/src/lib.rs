@@ -4,4 +4,5 @@
 
 pub mod http_client;
 pub mod peers;
+pub mod threads;
 pub mod tls;

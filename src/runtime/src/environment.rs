@@ -8,6 +8,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use crate::movable::MovableStream;
 use futures::{
     StreamExt,
     future::BoxFuture,
@@ -17,6 +18,7 @@ use tokio::net::TcpListener;
 use watertable_core::partition::Observer;
 use watertable_encryption::Encryption;
 use watertable_log::{Files, MemoryFiles, StdFiles, Writing};
+use watertable_net::threads::GroupThreads;
 use watertable_platform as platform;
 use watertable_storage::{self as storage, CatalogStore, Engine, Items, MemoryItems};
 use watertable_wire::rpc::{Connector, Io, Remote, TcpConnector};
@@ -78,6 +80,8 @@ pub struct Environment {
     pub listen: Listen,
     /// Maximum number of accepted connections.
     pub connections_max: usize,
+    /// The threads on which the tasks of Raft groups run.
+    pub group_threads: GroupThreads,
     /// Runs blocking work: on a worker thread; inline in simulation.
     pub blocking: Arc<dyn Fn(Work) + Send + Sync>,
     /// The same for work that waits for a flush of the item store. A simulation puts it off while that store stalls.
@@ -110,6 +114,7 @@ impl Environment {
             connections_max: usize::try_from(platform::raise_files_max() / 2)
                 .unwrap_or(usize::MAX)
                 .min(CONNECTIONS_MAX),
+            group_threads: GroupThreads::default(),
             blocking: Arc::new(spawn_blocking),
             flushing: Arc::new(spawn_blocking),
             observer: None,
@@ -211,7 +216,7 @@ async fn listen(address: String) -> io::Result<Listening> {
             // If the connection is closed already, the first read reports it.
             let _ = stream.set_nodelay(true);
             let remote = Remote::new(remote, stream.local_addr().ok());
-            Io::from(stream, remote)
+            Io::from(MovableStream::new(stream), remote)
         });
         Some((accepted, listener))
     });

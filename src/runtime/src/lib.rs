@@ -16,6 +16,7 @@ mod identity;
 mod join;
 mod kms;
 mod master_key;
+mod movable;
 mod pulse;
 mod readiness;
 mod tasks;

@@ -1,6 +1,6 @@
 //! The list of commands, and how each is started.
 
-use std::{io::Write, process::ExitCode, time::Duration};
+use std::{io::Write, process::ExitCode};
 
 use clap::{CommandFactory, FromArgMatches};
 use futures::future::LocalBoxFuture;
@@ -98,10 +98,6 @@ enum Command {
     },
 }
 
-/// How long an idle thread for blocking work stays. They take work in turn, so with a long time a light load keeps all that a
-/// burst has started. Each holds on to the memory that it has once used.
-const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(100);
-
 impl Arguments {
     /// The runtime of the command. A load generator that moves its work between threads would measure itself.
     fn runtime(&self) -> Builder {
@@ -113,7 +109,7 @@ impl Arguments {
             _ => return Builder::new_current_thread(),
         };
         let mut runtime = Builder::new_multi_thread();
-        runtime.worker_threads(threads).thread_keep_alive(THREAD_KEEP_ALIVE);
+        runtime.worker_threads(threads).thread_keep_alive(watertable_net::threads::BLOCKING_KEEP_ALIVE);
         runtime
     }
 }

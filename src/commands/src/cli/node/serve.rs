@@ -19,6 +19,7 @@ use watertable_core::{
 use watertable_engine::node::{
     ArchiveKeys, ArchiveSettings, EraseWithin, Node, ScrubSettings, Settings, StartError,
 };
+use watertable_net::threads::GroupThreads;
 use watertable_net::{
     http_client::DeniedAddresses,
     tls::{Certificate, CertificateSource, Invitation},
@@ -275,7 +276,10 @@ fn with_port(address: String) -> String {
 /// Starts a node with this configuration. It is not ready until it is [offered](watertable_runtime::Readiness::offer). If a new
 /// node fails, the directories made for it are removed again.
 pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
-    let (environment, master_keys) = environment_of(config, KEY_SOURCE_TIMEOUT).await?;
+    let (mut environment, master_keys) = environment_of(config, KEY_SOURCE_TIMEOUT).await?;
+    let workers = tokio::runtime::Handle::current().metrics().num_workers();
+    environment.group_threads = GroupThreads::start(workers)
+        .map_err(|error| Error::Node(format!("no threads to run on: {error}")))?;
     if config.token.is_some() && config.join.is_empty() && !Identity::exists(&environment, &config.data) {
         return Err(invalid("--token needs --join with the address of a node"));
     }
