@@ -31,7 +31,7 @@ const SHOWN: &str = "off,simulation=debug,watertable=debug,turmoil=info";
 pub const REPLICAS_DIFFERED: &str = "path: replicas differed";
 
 /// Lines of nodes' logs that are counted, and as which mark.
-const COUNTED: [(&str, &str); 15] = [
+const COUNTED: [(&str, &str); 17] = [
     ("items differ", REPLICAS_DIFFERED),
     ("repaired the item store", "path: an item store was repaired"),
     ("repaired a segment of the log", "path: a segment was repaired"),
@@ -40,9 +40,11 @@ const COUNTED: [(&str, &str); 15] = [
     ("the disk is slow or hangs: other nodes take over where they can", "path: a disk was found stalled"),
     ("passing a request on", "path: a request was passed on"),
     ("rollovers wait for the catalog", "path: a rollover waited for the catalog"),
-    ("commits travel with the next entry", "path: a partition was under steady load"),
+    ("the writers of a table do not come back", "path: a busy table stopped waiting for its writers"),
     ("nobody reads from this follower", "path: a follower was not told of commits"),
     ("a commit needs the lazy follower", "path: a lazy follower was needed for a commit"),
+    ("a link is open", "path: two nodes used a link"),
+    ("a link has fallen silent", "path: a link fell silent"),
     ("delivery of a shard is blocked", "path: delivery of a shard was blocked"),
     ("a message of the store is lost", "path: a message of the store was lost"),
     ("merged chunks", "path: chunks were merged"),

@@ -83,6 +83,8 @@ const SHORT: &[&str] = &[
     "invariant: unknown_whole",
     "path: a follower was not told of commits",
     "path: a lazy follower was needed for a commit",
+    "path: a link fell silent",
+    "path: two nodes used a link",
     "path: a read was bad",
     "path: a record was read by GetRecords",
     "path: flush by itself",
@@ -231,7 +233,7 @@ const LEADERS: &[&str] = &[
     "path: a follower was started again behind its promise",
     "path: a leader was answered too late",
     "path: a leadership was handed over",
-    "path: a partition was under steady load",
+    "path: a busy table stopped waiting for its writers",
     "path: cut off behind a proposal",
 ];
 

@@ -86,6 +86,7 @@ pub(crate) use repair::parts_in;
 pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;
 pub use routing::request::Vitals;
+pub use routing::service::PeerService;
 pub use scrub::{ScrubSettings, start_everywhere as start_scrub};
 pub use shards::{
     RecordsPage, ShardView,

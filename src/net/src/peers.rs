@@ -5,6 +5,7 @@
 //!   matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
 //! - `serve_messages` is the other end of such a stream.
 //! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
+//! - Between nodes of 0.5 and later, `links` take the messages and the calls over from these streams. The pings stay.
 //!
 //! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
 //! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
@@ -16,10 +17,14 @@
 mod calls;
 mod error;
 mod exchange;
+mod framing;
 mod links;
+mod reach;
+mod route;
+mod watchdog;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
@@ -29,7 +34,7 @@ use std::{
 };
 
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -46,14 +51,20 @@ use watertable_wire::rpc::{
     },
 };
 
-pub use self::{calls::Call, error::Error, exchange::MessageResponse};
-use self::{calls::Calls, exchange::NOTIFICATION_ID};
-pub use self::{calls::serve_calls, exchange::serve_messages};
-
-/// Maximum number of messages that may wait for one node; more are refused.
-const QUEUE_MESSAGES_MAX: usize = 4096;
-/// Maximum number of messages in one frame.
-const FRAME_MESSAGES_MAX: usize = 256;
+use self::{
+    calls::Calls,
+    exchange::NOTIFICATION_ID,
+    framing::Ticks,
+    route::{Outbox, Route},
+};
+pub use self::{
+    calls::{Call, serve_calls},
+    error::Error,
+    exchange::{MessageResponse, serve_messages},
+    framing::LINK_MARK,
+    links::IncomingLink,
+};
+use crate::threads::GroupThreads;
 
 /// How long a node may take to accept a stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,6 +105,7 @@ struct Shared {
     me: LocalNode,
     connector: Arc<dyn Connector>,
     clocks: Clocks,
+    threads: GroupThreads,
     started: Instant,
     /// The monotonic clock at the start.
     started_ms: u64,
@@ -136,6 +148,22 @@ impl Shared {
         }
     }
 
+    fn hello_to(&self, peer: &Peer) -> Hello {
+        Hello {
+            cluster_id: self.me.cluster_id.clone(),
+            node: self.me.node.0,
+            address: self.me.address.clone(),
+            to: peer.node.0,
+            format: u32::from(format::NEWEST),
+            generation: Some(*lock(&self.generation)),
+        }
+    }
+
+    /// The moments of the pings.
+    fn ticks(&self) -> Ticks {
+        Ticks { origin: self.started, interval: self.ping }
+    }
+
     /// A node silent for longer than this counts as dead (until it responds again): four pings, and half of one for
     /// transit.
     fn silence_max(&self) -> Duration {
@@ -147,13 +175,23 @@ struct Peer {
     node: NodeId,
     known_since: Instant,
     address: watch::Sender<String>,
-    queue: mpsc::Sender<Message>,
-    waiting: Mutex<HashMap<u64, oneshot::Sender<Body>>>,
+    /// The route of the gRPC stream.
+    stream: Arc<Route>,
+    /// The route of each group thread's latest link. It may be closed.
+    links: Mutex<Vec<Option<Arc<Route>>>>,
+    /// Whether the node has said on the current connection that it accepts links.
+    accepts_links: watch::Sender<bool>,
     state: Mutex<PeerState>,
     stop: watch::Sender<bool>,
 }
 
 impl Peer {
+    /// The route for the messages of the groups on a thread.
+    fn route(&self, thread: usize) -> Arc<Route> {
+        let link = lock(&self.links)[thread].clone();
+        link.filter(|link| link.is_open()).unwrap_or_else(|| self.stream.clone())
+    }
+
     fn move_to(&self, address: &str) {
         self.address.send_if_modified(|known| std::mem::replace(known, address.to_owned()) != address);
     }
@@ -182,6 +220,8 @@ struct PeerState {
     channel: Option<(String, Channel)>,
     /// The stream for calls of the current connection.
     calls: Calls,
+    /// The same for the link, which is preferred.
+    linked_calls: Calls,
     /// Why it last refused this node. Kept to log each reason once, not at every attempt.
     refusal: Option<String>,
 }
@@ -202,13 +242,20 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 impl Peers {
     /// No peers yet. `ping`: how often nodes ping each other.
-    pub fn new(me: LocalNode, connector: Arc<dyn Connector>, clocks: Clocks, ping: Duration) -> Self {
+    pub fn new(
+        me: LocalNode,
+        connector: Arc<dyn Connector>,
+        clocks: Clocks,
+        ping: Duration,
+        threads: GroupThreads,
+    ) -> Self {
         let shared = Shared {
             me,
             connector,
             generation: Mutex::new(Generation { number: 0, started_ms: (clocks.wall)() }),
             started_ms: (clocks.monotonic)(),
             clocks,
+            threads,
             started: Instant::now(),
             ping,
             peers: Mutex::default(),
@@ -224,6 +271,11 @@ impl Peers {
     /// This node.
     pub fn local_node(&self) -> &LocalNode {
         &self.shared.me
+    }
+
+    /// The threads on which this node's groups and their links run.
+    pub fn threads(&self) -> &GroupThreads {
+        &self.shared.threads
     }
 
     /// Sets addresses at which other nodes may be, if all have moved and none knows where the others are.
@@ -289,13 +341,14 @@ impl Peers {
             peer.move_to(address);
             return None;
         }
-        let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
+        let (stream, outbox) = Route::new();
         let peer = Arc::new(Peer {
             node,
             known_since: Instant::now(),
             address: watch::Sender::new(address.to_owned()),
-            queue,
-            waiting: Mutex::default(),
+            stream,
+            links: Mutex::new(vec![None; self.shared.threads.count()]),
+            accepts_links: watch::Sender::new(false),
             state: Mutex::new(PeerState {
                 listed: is_listed.then(|| address.to_owned()),
                 ..PeerState::default()
@@ -303,7 +356,7 @@ impl Peers {
             stop: watch::Sender::new(false),
         });
         peers.insert(node, peer.clone());
-        Some(keep_connected(self.shared.clone(), peer, queued))
+        Some(keep_connected(self.shared.clone(), peer, outbox))
     }
 
     /// Closes the connections to nodes that are no longer members of the cluster.
@@ -338,6 +391,10 @@ impl Peers {
         lock(&self.shared.peers).get(&node).cloned().ok_or(Error::Unreachable(node.0))
     }
 
+    fn route(&self, node: NodeId, group: GroupId) -> Option<Arc<Route>> {
+        Some(self.peer(node).ok()?.route(self.shared.threads.thread_of(group)))
+    }
+
     /// Sends a message; the future returns the response, or fails after `timeout`. The message is queued when this
     /// returns.
     pub fn request(
@@ -348,17 +405,10 @@ impl Peers {
         timeout: Duration,
     ) -> impl Future<Output = Result<Body, Error>> + Send + 'static {
         let id = self.shared.ids.fetch_add(1, Ordering::Relaxed);
-        let (sender, response) = oneshot::channel();
-        let queued = self.peer(node).and_then(|peer| {
-            lock(&peer.waiting).insert(id, sender);
-            if peer.queue.try_send(Message { group: group.0, id, body: Some(body) }).is_err() {
-                lock(&peer.waiting).remove(&id);
-                return Err(Error::Unreachable(node.0));
-            }
-            Ok(peer)
-        });
+        let message = Message { group: group.0, id, body: Some(body) };
+        let queued = self.route(node, group).and_then(|route| Some((route.request(message)?, route)));
         async move {
-            let peer = queued?;
+            let (response, route) = queued.ok_or(Error::Unreachable(node.0))?;
             match tokio::time::timeout(timeout, response).await {
                 Ok(Ok(Body::Refused(refused))) => {
                     Err(Error::Refused { node: node.0, reason: refused.reason })
@@ -366,7 +416,7 @@ impl Peers {
                 Ok(Ok(body)) => Ok(body),
                 Ok(Err(_)) => Err(Error::Unreachable(node.0)),
                 Err(_) => {
-                    lock(&peer.waiting).remove(&id);
+                    route.forget(id);
                     Err(Error::Timeout(node.0))
                 }
             }
@@ -375,9 +425,9 @@ impl Peers {
 
     /// Sends a message that has no response, unless the queue is full.
     pub fn notify(&self, node: NodeId, group: GroupId, body: Body) {
-        if let Ok(peer) = self.peer(node) {
+        if let Some(route) = self.route(node, group) {
             // A notification that does not fit is lost, as it may be on the network: all notifications are only hints.
-            let _ = peer.queue.try_send(Message { group: group.0, id: NOTIFICATION_ID, body: Some(body) });
+            route.send(Message { group: group.0, id: NOTIFICATION_ID, body: Some(body) });
         }
     }
 
@@ -385,7 +435,9 @@ impl Peers {
     /// call; use [`client`](Self::client).
     pub fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
         let peer = self.peer(node).ok()?;
-        lock(&peer.state).calls.call(request)
+        let state = lock(&peer.state);
+        let calls = if state.linked_calls.is_open() { &state.linked_calls } else { &state.calls };
+        calls.call(request)
     }
 
     /// A gRPC client for calls to a node outside the streams.
@@ -464,16 +516,17 @@ fn client(me: &LocalNode, channel: Channel) -> NodeClient {
 }
 
 /// Keeps a stream to a node, dialling again whenever it breaks.
-async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut queued: mpsc::Receiver<Message>) {
+async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut outbox: Outbox) {
     let mut stopped = peer.stop.subscribe();
     let dial = async {
         loop {
             let address = peer.address.borrow().clone();
-            run_stream(&shared, &peer, &address, &mut queued).await;
-            lock(&peer.waiting).clear();
+            run_stream(&shared, &peer, &address, &mut outbox).await;
+            outbox.clear();
+            // The node may come back with an older version.
+            peer.accepts_links.send_replace(false);
             // Whatever broke the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notification.
             lock(&peer.state).channel = None;
-            while queued.try_recv().is_ok() {}
             shared.liveness.send_modify(|count| *count += 1);
             tokio::time::sleep(shared.ping / 2).await;
         }
@@ -505,19 +558,12 @@ async fn search(shared: &Shared, peer: &Peer) {
 
 /// The first frame of a stream.
 fn hello(shared: &Shared, peer: &Peer) -> Frame {
-    let hello = Hello {
-        cluster_id: shared.me.cluster_id.clone(),
-        node: shared.me.node.0,
-        address: shared.me.address.clone(),
-        to: peer.node.0,
-        format: u32::from(format::NEWEST),
-        generation: Some(*lock(&shared.generation)),
-    };
+    let hello = shared.hello_to(peer);
     Frame { messages: vec![Message { group: 0, id: 0, body: Some(Body::Hello(hello)) }] }
 }
 
 /// Runs one stream until it breaks.
-async fn run_stream(shared: &Shared, peer: &Peer, address: &str, queued: &mut mpsc::Receiver<Message>) {
+async fn run_stream(shared: &Arc<Shared>, peer: &Arc<Peer>, address: &str, outbox: &mut Outbox) {
     let Ok(channel) = channel(shared.connector.clone(), address) else { return };
     let (frames, outbound) = mpsc::channel(8);
     if frames.send(hello(shared, peer)).await.is_err() {
@@ -542,23 +588,17 @@ async fn run_stream(shared: &Shared, peer: &Peer, address: &str, queued: &mut mp
     // At the same moments to all nodes: one wake-up is enough.
     let mut pings = tokio::time::interval_at(shared.started, shared.ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut batch = Vec::with_capacity(FRAME_MESSAGES_MAX);
+    let mut unsent = None;
+    let mut links = pin!(links::keep_open(shared, peer, address));
     let mut calls = pin!(run_call_stream(peer, client));
     loop {
         tokio::select! {
             // Wait for capacity here, not in `send`: silence must be noticed meanwhile.
-            permit = frames.reserve(), if !batch.is_empty() => match permit {
-                Ok(permit) => permit.send(Frame { messages: std::mem::take(&mut batch) }),
+            permit = frames.reserve(), if unsent.is_some() => match permit {
+                Ok(permit) => permit.send(unsent.take().expect("the branch has this condition")),
                 Err(_) => return,
             },
-            count = queued.recv_many(&mut batch, FRAME_MESSAGES_MAX), if batch.is_empty() => {
-                if count == 0 {
-                    return;
-                }
-                tokio::task::yield_now().await; // groups that are ready to run may add their messages
-                let capacity = FRAME_MESSAGES_MAX - count;
-                batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(capacity));
-            }
+            frame = outbox.next_frame(), if unsent.is_none() => unsent = Some(frame),
             frame = inbound.message() => match frame {
                 Ok(Some(frame)) => on_frame(shared, peer, frame),
                 Ok(None) | Err(_) => return,
@@ -574,6 +614,7 @@ async fn run_stream(shared: &Shared, peer: &Peer, address: &str, queued: &mut mp
             }
             _ = moved.changed() => return,
             () = &mut calls => return,
+            () = &mut links => return,
         }
     }
 }
@@ -625,17 +666,14 @@ fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {
                     (ping.reaches_you, ping.is_stalled, ping.reached);
                 state.last_alive = ping.reaches_you.then_some(heard).or(state.last_alive);
                 drop(state);
+                peer.accepts_links
+                    .send_if_modified(|known| std::mem::replace(known, ping.accepts_links) != *known);
                 ping.located.into_iter().for_each(|member| shared.on_located(member));
                 if changed {
                     shared.liveness.send_modify(|count| *count += 1);
                 }
             }
-            Some(body) => {
-                let waiting = lock(&peer.waiting).remove(&id);
-                if let Some(waiting) = waiting {
-                    let _ = waiting.send(body); // the caller may have given up
-                }
-            }
+            Some(body) => peer.stream.on_response(id, body),
             None => {}
         }
     }
@@ -655,6 +693,7 @@ mod tests {
             Arc::new(TcpConnector),
             Clocks { wall: Arc::new(|| 0), monotonic: Arc::new(|| 0) },
             Duration::from_secs(1),
+            GroupThreads::default(),
         );
         drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
         let peer = peers.peer(NodeId(2)).expect("it is known");
@@ -678,7 +717,8 @@ mod tests {
             Arc::new(move || start_ms + elapsed_ms.load(Ordering::Relaxed))
         };
         let clocks = Clocks { wall: clock_from(1_000_000), monotonic: clock_from(70) };
-        let peers = Peers::new(me, Arc::new(TcpConnector), clocks, Duration::from_secs(1));
+        let peers =
+            Peers::new(me, Arc::new(TcpConnector), clocks, Duration::from_secs(1), GroupThreads::default());
         drop(peers.set_address(NodeId(2), "127.0.0.1:1").expect("a new node"));
         let ping = Body::Ping(Ping { now_ms: 1_000_025, ..Ping::default() });
         let frame = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };

@@ -212,7 +212,8 @@ fn propose_error(reason: ForwardReason) -> ProposeError {
 impl Group {
     /// Starts this node's member. openraft's tasks run on the group's thread.
     pub fn start(config: GroupConfig) -> BoxFuture<'static, io::Result<Self>> {
-        Box::pin(Self::open(config))
+        let threads = config.peers.threads().clone();
+        Box::pin(threads.run(threads.thread_of(config.group), Box::pin(Self::open(config))))
     }
 
     async fn open(config: GroupConfig) -> io::Result<Self> {

@@ -50,6 +50,7 @@ async fn member_in(voters: &[NodeId], log: Log, fence: Option<Position>) -> Grou
             Arc::new(TcpConnector),
             Clocks { wall: Arc::new(|| 0), monotonic: Arc::new(|| 0) },
             Duration::from_secs(1),
+            Default::default(),
         ),
         log_store,
         machine: Box::new(machine),

@@ -3,7 +3,7 @@
 //! | path | who may call |
 //! |---|---|
 //! | those in [`OPEN`] | anyone |
-//! | the service of the nodes | a caller with the cluster's secret and, if there is TLS, the certificate of a node |
+//! | the service of the nodes, and their links | a caller with the cluster's secret and, if there is TLS, the certificate of a node |
 //! | `Join` | also a caller with an invitation; or one on this machine, while there are neither keys nor TLS |
 //! | `POST /`, Lambda's API | their signatures cover the body, so `aws` authenticates them once it has that |
 //! | other gRPC methods, `/metrics` | a [`Principal`] |

@@ -47,6 +47,7 @@ use hyper_util::{
     server::conn::auto,
 };
 use tokio::{
+    io::{AsyncBufReadExt, BufReader},
     sync::{Notify, Semaphore},
     time::Instant,
 };
@@ -54,9 +55,10 @@ use tonic::Status;
 use tower::ServiceExt;
 use watertable_engine::{
     guard::Guarded,
-    node::{Error, Reservation},
+    node::{Error, PeerService, Reservation},
     operations::batch::FirstAttempt,
 };
+use watertable_net::peers::{IncomingLink, LINK_MARK};
 use watertable_wire::rpc::{FRAME_BYTES_MAX, Io, Remote};
 
 use super::{
@@ -228,13 +230,18 @@ async fn serve(
     let served = async {
         let io = match port.endpoint.guard.node().tls() {
             None => io,
-            Some(tls) => tokio::select! {
-                secured = tls.accept(io) => secured?,
-                () = guest.is_overdue() => return Ok(()),
-                () = guest.leave.notified() => return Ok(()),
+            Some(tls) => match guest.unless_dismissed(tls.accept(io)).await {
+                Some(secured) => secured?,
+                None => return Ok(()),
             },
         };
         let remote = io.remote();
+        // Later reads bypass this buffer, because they are larger.
+        let mut io = BufReader::with_capacity(1, io);
+        let Some(first) = guest.unless_dismissed(io.fill_buf()).await else { return Ok(()) };
+        if first? == [LINK_MARK] {
+            return Ok(serve_link(&port, &guest, Io::from(io, remote)).await?);
+        }
         let service =
             service_fn(|request| handle(port.clone(), guest.clone(), remote, request, Instant::now()));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
@@ -263,6 +270,17 @@ async fn serve(
         Err(_) => tracing::error!("a request panicked: its connection is closed"),
     }
     guests.leave(&guest);
+}
+
+/// Serves a link of another node. A refused link is simply closed.
+async fn serve_link(port: &Port, guest: &Arc<Guest>, io: Io) -> io::Result<()> {
+    let remote = io.remote();
+    let Some(link) = guest.unless_dismissed(IncomingLink::read(io)).await else { return Ok(()) };
+    if let Some(serving) = PeerService::of(port.endpoint.guard.node()).accept_link(link?, remote) {
+        let _busy = guest.begin(true);
+        serving.await;
+    }
+    Ok(())
 }
 
 /// Runs a connection. Once it is `multiplexed`, it lets the tasks that are ready run first whenever it is woken: the responses
@@ -572,9 +590,18 @@ impl Guest {
 
     /// Returns if no request arrives in time; otherwise never.
     async fn is_overdue(&self) {
-        tokio::time::sleep(FIRST_REQUEST).await;
+        tokio::time::sleep_until(self.accepted_at + FIRST_REQUEST).await;
         if self.has_request() {
             std::future::pending().await
+        }
+    }
+
+    /// Runs a step that comes before the first request. `None`: the connection is overdue, or must close.
+    async fn unless_dismissed<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            result = step => Some(result),
+            () = self.is_overdue() => None,
+            () = self.leave.notified() => None,
         }
     }
 

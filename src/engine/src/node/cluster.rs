@@ -259,6 +259,8 @@ impl Node {
         let lost =
             self.log().lost_votes().into_iter().filter(|(group, _)| self.log().lost_end(*group).is_some());
         plain("log_lost_ends", help, lost.count() as u64);
+        let help = "Open links to other nodes. Without them, messages take gRPC streams, which cost more.";
+        plain("peer_links", help, self.shared.peers.open_links() as u64);
         let help = "When the certificate for clients expires; 0: there is none.";
         let expires_ms = self.tls().and_then(Tls::certificate_expires_ms).unwrap_or(0);
         plain("tls_certificate_expiry_timestamp_seconds", help, expires_ms / 1000);

@@ -21,7 +21,7 @@ pub(super) mod leaders;
 mod page_round;
 pub(super) mod partition;
 pub(super) mod request;
-mod service;
+pub(super) mod service;
 pub(super) mod transactions;
 pub(super) mod turns;
 mod wire;

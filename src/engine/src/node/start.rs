@@ -380,7 +380,8 @@ fn connect(
         settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), plain.clone())));
     let connector = tls.clone().map_or(plain, |tls| tls);
     let clocks = Clocks { wall: environment.clock.clone(), monotonic: environment.monotonic.clone() };
-    let peers = Peers::new(me, connector, clocks, settings.timing.heartbeat * 2);
+    let peers =
+        Peers::new(me, connector, clocks, settings.timing.heartbeat * 2, environment.group_threads.clone());
     peers.set_hints(&settings.join);
     let generation = generation::load(environment, &settings.data);
     peers.set_generation(generation.map_err(io_error("the data directory cannot be read"))?);

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    future::ready,
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -69,6 +70,10 @@ impl Calls {
         let calls = Self::default();
         calls.state().is_open = true;
         (calls.clone(), StreamGuard { calls })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.state().is_open
     }
 
     /// Queues a call. `None`: the stream is not open, is full, or the request is too large; nothing was sent.
@@ -159,7 +164,7 @@ impl Drop for Call {
 }
 
 /// A call that is being executed. `None`: it has no result.
-type Execution = BoxFuture<'static, Option<CallResponse>>;
+pub(super) type Execution = BoxFuture<'static, Option<CallResponse>>;
 
 /// The serving end of a stream: executes each call of `inbound` in a task of its own. When `inbound` ends, or the result
 /// is dropped, the calls that still run are cancelled.
@@ -167,32 +172,47 @@ pub fn serve_calls(
     inbound: impl Stream<Item = Result<CallRequests, Status>> + Send + Unpin + 'static,
     execute: impl Fn(CallRequest) -> Execution + Send + 'static,
 ) -> impl Stream<Item = Result<CallResponses, Status>> + Send + 'static {
-    let (sender, ready) = mpsc::channel(CALLS_MAX);
+    let inbound =
+        inbound.take_while(|message| ready(message.is_ok())).filter_map(|message| ready(message.ok()));
+    let (executing, responses) = self::execute(inbound, execute);
     // A task of its own, so that cancellations are read even while the network accepts no responses.
     let mut reader = JoinSet::new();
-    reader.spawn(execute_all(inbound, execute, sender));
-    stream::unfold((ready, reader), |(mut ready, reader)| async move {
-        let first = ready.recv().await?;
+    reader.spawn(executing);
+    responses.map(move |responses| {
+        let _until_dropped = &reader;
+        Ok(responses)
+    })
+}
+
+/// The two halves of [`serve_calls`]: the future that starts and cancels the calls, and their responses.
+pub(super) fn execute(
+    inbound: impl Stream<Item = CallRequests> + Send + Unpin + 'static,
+    execute: impl Fn(CallRequest) -> Execution + Send + 'static,
+) -> (impl Future<Output = ()> + Send + 'static, impl Stream<Item = CallResponses> + Send + 'static) {
+    let (sender, finished) = mpsc::channel(CALLS_MAX);
+    let responses = stream::unfold(finished, |mut finished: mpsc::Receiver<CallResponse>| async move {
+        let first = finished.recv().await?;
         yield_now().await; // tasks that are ready to run may add their responses
         let (mut bytes, mut responses) = (first.result.len(), vec![first]);
         while bytes < MESSAGE_BYTES
-            && let Ok(response) = ready.try_recv()
+            && let Ok(response) = finished.try_recv()
         {
             bytes += response.result.len();
             responses.push(response);
         }
-        Some((Ok(CallResponses { responses }), (ready, reader)))
-    })
+        Some((CallResponses { responses }, finished))
+    });
+    (execute_all(inbound, execute, sender), responses)
 }
 
 /// Starts and cancels calls until `inbound` ends. While `responses` is full, calls that have ended wait.
 async fn execute_all(
-    mut inbound: impl Stream<Item = Result<CallRequests, Status>> + Unpin,
+    mut inbound: impl Stream<Item = CallRequests> + Unpin,
     execute: impl Fn(CallRequest) -> Execution,
     responses: mpsc::Sender<CallResponse>,
 ) {
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
-    while let Some(Ok(message)) = inbound.next().await {
+    while let Some(message) = inbound.next().await {
         for id in std::iter::from_fn(|| tasks.try_join_next()).flatten() {
             running.remove(&id);
         }

@@ -1,69 +1,186 @@
-//! What nodes tell each other of their links and their disks, and which third node reaches one that this node does not.
+//! Links: connections with plain frames, which carry the messages and calls to another node in place of gRPC's streams.
+//!
+//! A link has one task at each end, where a stream has four. A node dials one link for calls, and one for the messages of each
+//! [group thread](crate::threads). The other node runs such a link on its own thread of that number. So if both nodes have as many threads,
+//! an entry wakes only one thread on each.
+//!
+//! Links are only a shortcut. The gRPC stream introduces the nodes and carries the pings, so those never wait behind an entry. All
+//! links end with that stream. Without a link, messages and calls take the streams. That is so for nodes of 0.4 and earlier, and behind a
+//! proxy that passes only HTTP.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
+use std::{io, sync::Arc};
 
-use watertable_core::model::id::NodeId;
+use futures::{StreamExt, future::join_all, stream};
+use prost::Message as _;
+use tokio::time::timeout;
+use tonic::Status;
+use watertable_wire::rpc::{
+    Io,
+    wire::peer::{CallRequest, Frame, LinkHello, Message, message::Body},
+};
 
-use super::{Peers, lock};
+use super::{
+    CONNECT_TIMEOUT, MessageResponse, Peer, Peers, Shared,
+    calls::{self, Calls, Execution},
+    framing::{self, Reader, Writer},
+    lock,
+    route::Route,
+    serve_messages,
+    watchdog::End,
+};
+use crate::threads::in_task;
+
+/// The first frame comes from anybody, so it must be small.
+const HELLO_BYTES_MAX: usize = 4096;
+/// The longest pause before a link is dialled again, in pings.
+const REDIAL_PINGS_MAX: u32 = 256;
+
+/// Keeps all links to a node open, once the node has said that it accepts links. Never returns.
+pub(super) async fn keep_open(shared: &Arc<Shared>, peer: &Arc<Peer>, address: &str) {
+    let _ = peer.accepts_links.subscribe().wait_for(|accepts| *accepts).await; // the peer has the sender
+    let dialler =
+        |thread| Dialler { shared: shared.clone(), peer: peer.clone(), address: address.to_owned(), thread };
+    let of_threads =
+        (0..shared.threads.count()).map(|thread| shared.threads.run(thread, dialler(Some(thread)).run()));
+    // A task of its own, so that a call does not wake the whole connection.
+    let of_calls = in_task(dialler(None).run());
+    tokio::join!(join_all(of_threads), of_calls);
+}
 
 impl Peers {
-    /// Nodes notice a death or a start at different moments. After this time, all that can have noticed.
-    fn settled_after(&self) -> Duration {
-        self.shared.silence_max() * 2
-    }
-
-    fn nodes(&self) -> Vec<NodeId> {
-        lock(&self.shared.peers).keys().copied().collect()
-    }
-
-    /// The nodes that are alive, and have been connected for a while.
-    pub fn reached(&self) -> Vec<u64> {
-        let is_settled = |node: &NodeId| {
-            let since = self.peer(*node).ok().and_then(|peer| lock(&peer.state).connected);
-            since.is_some_and(|since| since.elapsed() >= self.settled_after()) && self.is_alive(*node)
+    /// How many links that this node has dialled are open.
+    pub fn open_links(&self) -> usize {
+        let of_peer = |peer: &Arc<Peer>| {
+            let for_messages = lock(&peer.links).iter().flatten().filter(|route| route.is_open()).count();
+            for_messages + usize::from(lock(&peer.state).linked_calls.is_open())
         };
-        self.nodes().into_iter().filter(is_settled).map(|node| node.0).collect()
+        lock(&self.shared.peers).values().map(of_peer).sum()
     }
+}
 
-    /// Those of `nodes` that another node does not reach, by its last ping. None if it has not said.
-    pub fn missed_by(&self, node: NodeId, nodes: &[NodeId]) -> Vec<NodeId> {
-        let Ok(peer) = self.peer(node) else { return Vec::new() };
-        let reached = &lock(&peer.state).reached;
-        let is_missed = |other: &NodeId| *other != node && !reached.is_empty() && !reached.contains(&other.0);
-        nodes.iter().copied().filter(is_missed).collect()
-    }
+/// The dialling end of a link.
+struct Dialler {
+    shared: Arc<Shared>,
+    peer: Arc<Peer>,
+    address: String,
+    /// The thread whose messages the link carries. `None`: it carries calls.
+    thread: Option<usize>,
+}
 
-    /// A live node that reaches a node which has not been alive here for a while.
-    pub fn relay_to(&self, node: NodeId) -> Option<NodeId> {
-        let peer = self.peer(node).ok().filter(|_| !self.is_alive(node))?;
-        let was_alive = lock(&peer.state).last_alive.unwrap_or(peer.known_since);
-        if was_alive.elapsed() < self.settled_after() {
-            return None;
+impl Dialler {
+    async fn run(self) {
+        let mut pause_pings = 1;
+        loop {
+            match timeout(CONNECT_TIMEOUT, self.dial()).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok((reader, writer)) => {
+                    tracing::debug!(node = self.peer.node.0, thread = self.thread, "a link is open");
+                    pause_pings = 1;
+                    match self.thread {
+                        Some(thread) => self.carry_messages(thread, reader, writer).await,
+                        None => self.carry_calls(reader, writer).await,
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(node = self.peer.node.0, %error, "could not open a link");
+                    pause_pings = REDIAL_PINGS_MAX.min(2 * pause_pings);
+                }
+            }
+            tokio::time::sleep(self.shared.ping * pause_pings).await;
         }
-        let reaches_it =
-            |other: NodeId| self.peer(other).is_ok_and(|it| lock(&it.state).reached.contains(&node.0));
-        self.nodes().into_iter().find(|other| self.is_alive(*other) && reaches_it(*other))
     }
 
-    /// The nodes that this one reaches only [through another](Self::relay_to).
-    pub fn cut_off(&self) -> BTreeSet<NodeId> {
-        self.nodes().into_iter().filter(|node| self.relay_to(*node).is_some()).collect()
+    async fn dial(&self) -> io::Result<(Reader, Writer)> {
+        let (mut reader, mut writer) =
+            framing::split(self.shared.connector.connect(self.address.clone()).await?);
+        let hello = LinkHello {
+            hello: Some(self.shared.hello_to(&self.peer)),
+            secret: self.shared.me.secrets.borrow().current.reveal().to_owned(),
+            thread: self.thread.map(|thread| thread as u32),
+        };
+        writer.queue_mark();
+        writer.write_frame(&hello).await?;
+        reader.read_frame(0).await?;
+        Ok((reader, writer))
     }
 
-    /// Whether the disk of a node hangs or is slow, by its last ping. It may be this node.
-    pub fn is_stalled(&self, node: NodeId) -> bool {
-        if node == self.shared.me.node {
-            return self.shared.is_stalled.load(Ordering::Relaxed);
+    async fn carry_messages(&self, thread: usize, reader: Reader, writer: Writer) {
+        let (route, outbox) = Route::new();
+        lock(&self.peer.links)[thread] = Some(route.clone());
+        let frames =
+            stream::unfold(outbox, |mut outbox| async move { Some((outbox.next_frame().await, outbox)) });
+        let on_frame = |frame: Frame| {
+            for Message { id, body, .. } in frame.messages {
+                body.into_iter().for_each(|body| route.on_response(id, body));
+            }
+            std::future::ready(())
+        };
+        tokio::select! {
+            biased;
+            () = reader.messages().for_each(on_frame) => {}
+            () = writer.send_all(frames, End::Dialling, self.shared.ticks()) => {}
         }
-        self.reaches(node) && self.peer(node).is_ok_and(|peer| lock(&peer.state).is_stalled)
     }
 
-    /// Sets whether this node's disk hangs or is slow. Returns what was set before.
-    pub fn set_stalled(&self, is_stalled: bool) -> bool {
-        let was_stalled = self.shared.is_stalled.swap(is_stalled, Ordering::Relaxed);
-        if was_stalled != is_stalled {
-            self.shared.liveness.send_modify(|count| *count += 1);
+    async fn carry_calls(&self, reader: Reader, writer: Writer) {
+        let (calls, guard) = Calls::new();
+        lock(&self.peer.state).linked_calls = calls.clone();
+        let on_responses = |responses| {
+            guard.on_responses(responses);
+            std::future::ready(())
+        };
+        tokio::select! {
+            biased;
+            () = reader.messages().for_each(on_responses) => {}
+            () = writer.send_all(calls.outbound(), End::Dialling, self.shared.ticks()) => {}
         }
-        was_stalled
+    }
+}
+
+/// A link that another node has dialled. Nothing is known about that node until its hello is checked. Dropping it refuses the link.
+pub struct IncomingLink {
+    reader: Reader,
+    writer: Writer,
+    /// What the other end says about itself.
+    pub hello: LinkHello,
+}
+
+impl IncomingLink {
+    /// Reads the beginning of a connection. The caller limits the time.
+    pub async fn read(io: Io) -> io::Result<Self> {
+        let (mut reader, writer) = framing::split(io);
+        reader.read_mark().await?;
+        let hello = LinkHello::decode(reader.read_frame(HELLO_BYTES_MAX).await?)?;
+        Ok(Self { reader, writer, hello })
+    }
+
+    /// Accepts the link, and serves it until it breaks. See [`serve_messages`] and [`serve_calls`](super::serve_calls).
+    pub async fn serve(
+        self,
+        peers: &Peers,
+        handle: impl FnMut(u64, Body) -> MessageResponse + Send + 'static,
+        execute: impl Fn(CallRequest) -> Execution + Send + 'static,
+    ) {
+        let Self { reader, mut writer, hello } = self;
+        if writer.write_frame(&()).await.is_err() {
+            return;
+        }
+        let ticks = peers.shared.ticks();
+        if let Some(thread) = hello.thread {
+            let responses = serve_messages(reader.messages().map(Ok::<_, Status>), handle);
+            let responses = responses.filter_map(|frame| std::future::ready(frame.ok()));
+            return peers
+                .threads()
+                .run(thread as usize, writer.send_all(responses, End::Accepting, ticks))
+                .await;
+        }
+        let (executing, responses) = calls::execute(reader.messages(), execute);
+        let serving = async move {
+            tokio::select! {
+                biased;
+                () = executing => {}
+                () = writer.send_all(responses, End::Accepting, ticks) => {}
+            }
+        };
+        in_task(serving).await;
     }
 }

@@ -109,6 +109,8 @@ pub(super) async fn start_replica(
     let name = table.map(|table| table.label(node.is_encrypted()));
     tracing::info!(group = group.0, table = name, "replica started");
     shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
+    let threads = &shared.environment.group_threads;
+    let _on_its_thread = threads.enter(threads.thread_of(group));
     shared.tasks.spawn("replica", replica_loop.run());
     Ok(Launch::Started)
 }

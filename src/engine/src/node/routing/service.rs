@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, time::Duration};
 
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 use watertable_core::{
@@ -13,12 +13,13 @@ use watertable_core::{
         limits::RPC_BYTES_MAX,
     },
 };
-use watertable_net::peers::{MessageResponse, serve_calls, serve_messages};
+use watertable_net::peers::{IncomingLink, MessageResponse, serve_calls, serve_messages};
 use watertable_wire::rpc::{
-    Secrets, is_one_machine, stands_for_all,
+    Remote, Secrets, is_one_machine, stands_for_all,
     wire::peer::{
-        CallRequest, CallRequests, CallResponse, CallResponses, Frame, JoinRequest, JoinResponse, Member,
-        OfferSnapshotRequest, OfferSnapshotResponse, Ping, PullSnapshotRequest, Refused, SnapshotChunk,
+        CallRequest, CallRequests, CallResponse, CallResponses, Frame, Hello, JoinRequest, JoinResponse,
+        Member, OfferSnapshotRequest, OfferSnapshotResponse, Ping, PullSnapshotRequest, Refused,
+        SnapshotChunk,
         message::Body,
         peer_server::{Peer, PeerServer},
     },
@@ -84,12 +85,13 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
 impl Node {
     /// The service that other nodes call.
     pub fn peer_service(&self) -> PeerServer<PeerService> {
-        PeerServer::new(PeerService { node: self.clone() })
+        PeerServer::new(PeerService::of(self))
             .max_decoding_message_size(4 * RPC_BYTES_MAX)
             .max_encoding_message_size(4 * RPC_BYTES_MAX)
     }
 }
 
+/// Serves the calls and the links of other nodes.
 pub struct PeerService {
     node: Node,
 }
@@ -99,6 +101,11 @@ type Responses = Pin<Box<dyn Stream<Item = Result<CallResponses, Status>> + Send
 type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
 impl PeerService {
+    /// The service of a node.
+    pub fn of(node: &Node) -> Self {
+        Self { node: node.clone() }
+    }
+
     /// Refuses a node that does not know the format the cluster uses: it could not apply what is in the logs.
     fn check_format(&self, address: &str, supported: u32) -> Result<(), Status> {
         let required = u32::from(self.node.catalog().format.max(format::OLDEST));
@@ -112,7 +119,65 @@ impl PeerService {
         )))
     }
 
-    /// Handles one message of a stream.
+    /// Checks the hello of a stream or a link. Returns its sender.
+    fn admit(&self, hello: &Hello) -> Result<NodeId, Status> {
+        let cluster_id = &self.node.shared.identity.cluster_id;
+        if hello.cluster_id != *cluster_id {
+            return Err(Status::failed_precondition(format!(
+                "node {} at {} belongs to cluster {}, this one to {cluster_id}",
+                hello.node, hello.address, hello.cluster_id
+            )));
+        }
+        if hello.to != self.node.id().0 {
+            return Err(Status::failed_precondition(format!(
+                "this is node {}, not node {}",
+                self.node.id(),
+                hello.to
+            )));
+        }
+        self.check_format(&hello.address, hello.format)?;
+        let node = &self.node;
+        let from = NodeId(hello.node);
+        if node.catalog().has_left(from) {
+            return Err(Status::not_found(format!(
+                "node {from} was removed from cluster {cluster_id}. To use its machine again, delete its data directory and start it \
+                 with --join: it joins as a new node"
+            )));
+        }
+        if hello.generation.is_some_and(|generation| !node.shared.peers.admit_generation(from, generation)) {
+            return Err(Status::not_found(format!(
+                "node {from} was started on an old copy of its data directory, and could undo acknowledged writes. Start it \
+                 on the directory that it last ran on. If that is lost, let it join with an empty one, and run `watertable \
+                 cluster remove {from}`"
+            )));
+        }
+        Ok(from)
+    }
+
+    /// Checks a link. Returns the future that serves it, or `None` to refuse it. The other node learns the reason from its stream.
+    pub fn accept_link(self, link: IncomingLink, remote: Remote) -> Option<BoxFuture<'static, ()>> {
+        let secret = link.hello.secret.clone();
+        let mut secrets = self.node.secrets().clone();
+        let is_certified = remote.is_certified || self.node.tls().is_none();
+        if !is_certified || !secrets.borrow().accept(secret.as_bytes()) {
+            return None;
+        }
+        let from = self.admit(link.hello.hello.as_ref()?).ok()?;
+        let Self { node } = self;
+        let (receiver, executor) = (node.clone(), node.clone());
+        let handle = move |group, body| Self::on_message(&receiver, from, group, body);
+        let execute = move |call| execute(executor.clone(), call).map(Result::ok).boxed();
+        Some(Box::pin(async move {
+            tokio::select! {
+                () = link.serve(&node.shared.peers, handle, execute) => {}
+                () = node.wait_until_removed(from) => {}
+                // A rotation has ended, and the link's secret with it.
+                _ = secrets.wait_for(|secrets| !secrets.accept(secret.as_bytes())) => {}
+            }
+        }))
+    }
+
+    /// Handles one message of a stream or a link.
     fn on_message(node: &Node, from: NodeId, group: u64, body: Body) -> MessageResponse {
         match body {
             Body::Ping(ping) => {
@@ -130,6 +195,7 @@ impl PeerService {
                     located: node.shared.peers.locate_all(&ping.sought),
                     is_stalled: node.shared.peers.is_stalled(node.id()),
                     reached: node.shared.peers.reached(),
+                    accepts_links: true,
                 }))
             }
             _ if node.is_obsolete(GroupId(group), from) => MessageResponse::Now(Body::Refused(Refused {
@@ -162,36 +228,8 @@ impl Peer for PeerService {
         let Some(Body::Hello(hello)) = first.and_then(|message| message.body) else {
             return Err(Status::invalid_argument("the first message of a stream must be a hello"));
         };
-        let cluster_id = &self.node.shared.identity.cluster_id;
-        if hello.cluster_id != *cluster_id {
-            return Err(Status::failed_precondition(format!(
-                "node {} at {} belongs to cluster {}, this one to {cluster_id}",
-                hello.node, hello.address, hello.cluster_id
-            )));
-        }
-        if hello.to != self.node.id().0 {
-            return Err(Status::failed_precondition(format!(
-                "this is node {}, not node {}",
-                self.node.id(),
-                hello.to
-            )));
-        }
-        self.check_format(&hello.address, hello.format)?;
+        let from = self.admit(&hello)?;
         let node = self.node.clone();
-        let from = NodeId(hello.node);
-        if node.catalog().has_left(from) {
-            return Err(Status::not_found(format!(
-                "node {from} was removed from cluster {cluster_id}. To use its machine again, delete its data directory and start it \
-                 with --join: it joins as a new node"
-            )));
-        }
-        if hello.generation.is_some_and(|generation| !node.shared.peers.admit_generation(from, generation)) {
-            return Err(Status::not_found(format!(
-                "node {from} was started on an old copy of its data directory, and could undo acknowledged writes. Start it \
-                 on the directory that it last ran on. If that is lost, let it join with an empty one, and run `watertable \
-                 cluster remove {from}`"
-            )));
-        }
         // Connect back: each must know that it reaches the other, even if the other has moved.
         if let Some(connection) = self.node.shared.peers.on_hello(from, &hello.address) {
             self.node.shared.tasks.spawn("connection", connection);
