@@ -44,6 +44,7 @@ mod item_refusals;
 mod items;
 mod json;
 mod legacy;
+mod links;
 mod master_keys;
 mod membership;
 mod moves;
