@@ -31,7 +31,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("peers", "model rpc threads"),
     ("http_client", "rpc"),
     ("tls", "catalog rpc"),
-    ("raft", "model expression partition stream encryption log storage rpc peers"),
+    ("raft", "model expression partition stream encryption log storage rpc peers threads"),
     ("sdk", "access rpc http_client"),
     ("runtime", "model partition::Observer encryption log storage rpc access tls platform sdk threads"),
     ("objects", "rpc http_client sdk"),

@@ -4,7 +4,13 @@
 //! worker, which costs more than the step. So a node with several threads has a few runtimes of one worker each. A group's tasks run
 //! on one of them, and so do the links that carry its messages. Requests of clients stay on the shared runtime.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    io,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use tokio::{
     runtime::{Builder, EnterGuard, Runtime},
@@ -74,6 +80,20 @@ impl GroupThreads {
         let _entered = self.enter(thread);
         in_task(work)
     }
+}
+
+/// Lets the tasks run first that are ready on this thread. Unlike `yield_now`, it does not ask the system for new events, so a task
+/// that is alone goes on at once. On a runtime with several workers it wakes another one, so it is for the tasks of groups.
+pub async fn after_ready_tasks() {
+    let mut has_waited = false;
+    let wait_once = |cx: &mut Context<'_>| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    };
+    poll_fn(wait_once).await;
 }
 
 /// Runs `work` in a task of its own, which begins at once. Dropping the future cancels the work.

@@ -21,6 +21,7 @@ use tokio::{
 };
 use watertable_core::model::id::{GroupId, NodeId, Position};
 use watertable_log::{Lane, Log};
+use watertable_net::threads::after_ready_tasks;
 use watertable_storage::aside;
 
 use super::backoff::Backoff;
@@ -332,7 +333,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let deferred = self.submit(|log| log.append_deferred(self.reader.group, entries, Box::new(done)));
         // From here on the log has them, or has refused them.
         self.reader.submitted_end.store(last + 1, Ordering::Release);
-        tokio::task::yield_now().await; // groups that are ready to append share the sync
+        after_ready_tasks().await; // groups that are ready to append share the sync
         drop(deferred);
         Ok(())
     }

@@ -246,7 +246,7 @@ async fn serve(
             service_fn(|request| handle(port.clone(), guest.clone(), remote, request, Instant::now()));
         let mut connection = pin!(server.serve_connection(TokioIo::new(io), service));
         tokio::select! {
-            ended = after_others(&mut connection, &guest.is_multiplexed) => return ended,
+            ended = after_others(&mut connection, || guest.awaits_several_responses()) => return ended,
             () = guest.is_overdue() => return Ok(()),
             () = guest.leave.notified() => {}
         }
@@ -283,12 +283,12 @@ async fn serve_link(port: &Port, guest: &Arc<Guest>, io: Io) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs a connection. Once it is `multiplexed`, it lets the tasks that are ready run first whenever it is woken: the responses
+/// Runs a connection. While it `is_busy`, it lets the tasks that are ready run first whenever it is woken: the responses
 /// that they add leave with one system call.
-async fn after_others<F: Future + Unpin>(mut connection: F, multiplexed: &AtomicBool) -> F::Output {
+async fn after_others<F: Future + Unpin>(mut connection: F, is_busy: impl Fn() -> bool) -> F::Output {
     let mut has_waited = false;
     let polled = poll_fn(|cx| {
-        has_waited = !has_waited && multiplexed.load(Ordering::Relaxed);
+        has_waited = !has_waited && is_busy();
         if has_waited {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -582,6 +582,10 @@ impl Guest {
     /// Whether it is a client's, and has no request that waits for its response.
     fn is_idle(&self) -> bool {
         !self.is_node.load(Ordering::Relaxed) && lock(&self.state).waiting == 0
+    }
+
+    fn awaits_several_responses(&self) -> bool {
+        self.is_multiplexed.load(Ordering::Relaxed) && lock(&self.state).waiting > 1
     }
 
     fn has_request(&self) -> bool {

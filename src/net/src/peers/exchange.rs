@@ -5,9 +5,11 @@ use futures::{
     future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
-use tokio::task::{unconstrained, yield_now};
+use tokio::task::unconstrained;
 use tonic::Status;
 use watertable_wire::rpc::wire::peer::{Frame, Message, message::Body};
+
+use crate::threads::after_ready_tasks;
 
 /// The id of a message whose sender expects no response. It gets one only if that is known at once, as to a ping.
 pub(crate) const NOTIFICATION_ID: u64 = 0;
@@ -60,7 +62,7 @@ where
                 Some(message) = self.pending.next(), if !self.pending.is_empty() => messages.extend(message),
             }
             if !messages.is_empty() && !self.pending.is_empty() {
-                yield_now().await; // groups that are ready to run may add their responses
+                after_ready_tasks().await; // groups that are ready to run may add their responses
             }
             while let Some(Some(message)) = self.pending.next().now_or_never() {
                 messages.extend(message);

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use watertable_wire::rpc::wire::peer::{Frame, Message, message::Body};
 
 use super::lock;
+use crate::threads::after_ready_tasks;
 
 /// Maximum number of messages that may wait for one connection; more are refused.
 const QUEUE_MESSAGES_MAX: usize = 4096;
@@ -80,7 +81,7 @@ impl Outbox {
             let first = self.queued.recv().await;
             self.taken.push(first.expect("the route has a sender"));
         }
-        tokio::task::yield_now().await; // groups that are ready to run may add their messages
+        after_ready_tasks().await; // groups that are ready to run may add their messages
         let mut bytes: usize = self.taken.iter().map(Message::encoded_len).sum();
         while self.taken.len() < FRAME_MESSAGES_MAX
             && bytes < FRAME_BYTES

@@ -24,6 +24,7 @@ use tokio::{
     task::yield_now,
     time::{Instant, sleep_until},
 };
+use watertable_net::threads::after_ready_tasks;
 
 use super::returns::{Arrivals, Returns};
 
@@ -238,7 +239,13 @@ impl<Request> Queue<Request> {
             }
         }
         if batcher.window().number == number {
-            yield_now().await; // tasks that are ready to run may add their requests
+            // Other tasks may add their requests. Asking the system for new ones pays only if there are several writers.
+            let has_one_writer = batcher.window().writers <= 1;
+            if has_one_writer {
+                after_ready_tasks().await;
+            } else {
+                yield_now().await;
+            }
             batcher.advance(number);
         }
         self.drain(backlog);
