@@ -9,12 +9,14 @@ use std::{
     future::ready,
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
     task::{AbortHandle, JoinSet, yield_now},
+    time::Instant,
 };
 use tonic::Status;
 use watertable_wire::rpc::wire::peer::{CallRequest, CallRequests, CallResponse, CallResponses};
@@ -25,6 +27,9 @@ const CALLS_MAX: usize = 4096;
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// A message is sent once its requests or responses have this many bytes.
 const MESSAGE_BYTES: usize = 256 * 1024;
+/// Most reads end without waiting, and in less time than a task of their own would take. So the calls of a message begin in the task
+/// that has read it. After this time, the remaining calls get tasks at once, which other threads can run.
+const INLINE_TIME_MAX: Duration = Duration::from_micros(200);
 
 /// The calling end of a stream; by default, of a closed one. Cheap to clone.
 #[derive(Clone, Default)]
@@ -166,7 +171,7 @@ impl Drop for Call {
 /// A call that is being executed. `None`: it has no result.
 pub(super) type Execution = BoxFuture<'static, Option<CallResponse>>;
 
-/// The serving end of a stream: executes each call of `inbound` in a task of its own. When `inbound` ends, or the result
+/// The serving end of a stream: executes the calls of `inbound`, each in a task of its own once it has to wait. When `inbound` ends, or the result
 /// is dropped, the calls that still run are cancelled.
 pub fn serve_calls(
     inbound: impl Stream<Item = Result<CallRequests, Status>> + Send + Unpin + 'static,
@@ -216,12 +221,23 @@ async fn execute_all(
         for id in std::iter::from_fn(|| tasks.try_join_next()).flatten() {
             running.remove(&id);
         }
+        let received = Instant::now();
         for call in message.calls {
-            let (id, execution, responses) = (call.id, execute(call), responses.clone());
+            let id = call.id;
+            // A panic is a bug, but ends only this call.
+            let execution = AssertUnwindSafe(execute(call)).catch_unwind();
+            let mut execution =
+                execution.map(move |ended| CallResponse { id, ..ended.ok().flatten().unwrap_or_default() });
+            if received.elapsed() < INLINE_TIME_MAX
+                && let Ok(place) = responses.try_reserve()
+                && let Some(response) = (&mut execution).now_or_never()
+            {
+                place.send(response);
+                continue;
+            }
+            let responses = responses.clone();
             let task = tasks.spawn(async move {
-                // A panic is a bug, but ends only this call.
-                let response = AssertUnwindSafe(execution).catch_unwind().await.ok().flatten();
-                let _ = responses.send(CallResponse { id, ..response.unwrap_or_default() }).await; // the stream may end
+                let _ = responses.send(execution.await).await; // the stream may end
                 id
             });
             running.insert(id, task);
