@@ -276,7 +276,7 @@ def test_get_records_at_the_damaged_node_returns_all_records(tmp_path):
 def test_a_scrub_finds_a_rotten_segment_that_nobody_reads(tmp_path):
     with leader_with_old_segment(tmp_path) as (_, leader, _):
         damage_old_segment(leader)
-        assert "it has found 1 fault" in leader.run("cluster", "scrub", code=1)
+        assert "it has found 1 damaged file" in leader.run("cluster", "scrub", code=1)
         wait_for_mended_log(leader)
 
 

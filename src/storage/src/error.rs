@@ -31,7 +31,10 @@ pub enum Error {
     },
 
     /// The catalog's store does not open. It is never quarantined: an operator has to look.
-    #[error("the catalog's store in {path} {}", if *is_damaged { "is damaged" } else { "does not open" })]
+    #[error(
+        "the catalog's store in {path} {} (see \"A damaged log or catalog\" in docs/recovery.md)",
+        if *is_damaged { "is damaged" } else { "does not open" }
+    )]
     Catalog {
         /// The engine's directory.
         path: PathBuf,

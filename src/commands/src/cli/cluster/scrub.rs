@@ -88,7 +88,7 @@ fn progress<'a>(passes: impl Iterator<Item = &'a ScrubPass> + Clone) -> String {
     format!(
         "scrubbing: {} of about {} MiB of files, {} of {} partitions",
         sum(|pass| pass.read_bytes) >> 20,
-        sum(|pass| pass.total_bytes) >> 20,
+        sum(|pass| pass.total_bytes.max(pass.read_bytes)) >> 20,
         sum(|pass| pass.finished_partitions),
         sum(|pass| pass.partitions)
     )
@@ -144,16 +144,28 @@ fn show(passes: &Passes) -> Result<(), Error> {
 /// Why the passes do not show that all data are intact; `None`: they do.
 fn verdict(passes: &Passes) -> Option<String> {
     let sum = |of: fn(&ScrubPass) -> usize| passes.values().flatten().map(of).sum::<usize>() as u64;
-    let repaired = sum(|pass| pass.damaged_files as usize + pass.bad_replicas.len());
+    if passes.values().all(Option::is_none) {
+        return Some("no node has finished a scrub: `watertable cluster scrub` runs one now".to_owned());
+    }
+    // One bad block can be both, so the two are not added up.
+    let findings = [
+        (sum(|pass| pass.damaged_files as usize), "damaged file"),
+        (sum(|pass| pass.bad_replicas.len()), "bad replica"),
+    ];
+    let found: Vec<String> = findings
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| counted(count, what))
+        .collect();
     let undecided = sum(|pass| pass.undecided_groups.len());
     let unchecked = sum(|pass| pass.unchecked_groups.len());
     let missing = passes.values().filter(|pass| pass.is_none()).count() as u64;
     let parts = [
         (
-            repaired,
+            found.len() as u64,
             format!(
                 "it has found {}: `watertable cluster status` shows whether the repair has ended",
-                counted(repaired, "fault")
+                found.join(" and ")
             ),
         ),
         (
@@ -171,6 +183,15 @@ fn verdict(passes: &Passes) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_verdict_names_what_was_found() {
+        let said = |pass| verdict(&[(1, pass)].into()).unwrap();
+        assert!(said(None).starts_with("no node has finished a scrub"));
+        let bad_replicas = vec![BadReplica { group_id: 7, node_id: 1 }];
+        let damaged = ScrubPass { damaged_files: 1, bad_replicas, ..ScrubPass::default() };
+        assert!(said(Some(damaged)).contains("it has found 1 damaged file and 1 bad replica:"));
+    }
 
     #[test]
     fn only_complete_passes_without_a_fault_are_clean() {
