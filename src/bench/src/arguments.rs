@@ -23,7 +23,7 @@ pub struct Arguments {
     ///
     /// Latency counts from the time a call was due, even if no client was free to start it. Without this option, each
     /// client starts a call when its previous one has ended (closed loop).
-    #[arg(long)]
+    #[arg(long, value_parser = parse_rate)]
     pub rate: Option<f64>,
     /// How long to measure.
     #[arg(long, value_parser = time::parse_duration, default_value = "10s")]
@@ -133,6 +133,14 @@ impl Items {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamChoice(pub Option<StreamViewType>);
 
+/// Slower calls would be due too far in the future to compute.
+const RATE_MIN: f64 = 0.001;
+
+fn parse_rate(text: &str) -> Result<f64, String> {
+    let rate = text.parse().ok().filter(|rate: &f64| rate.is_finite() && *rate >= RATE_MIN);
+    rate.ok_or_else(|| format!("a rate is a number of calls a second, at least {RATE_MIN}"))
+}
+
 fn parse_stream(text: &str) -> Result<StreamChoice, String> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(StreamChoice(None));
@@ -143,6 +151,14 @@ fn parse_stream(text: &str) -> Result<StreamChoice, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rate_is_a_positive_number() {
+        assert_eq!(parse_rate("0.5"), Ok(0.5));
+        for text in ["0", "-1", "nan", "inf", "1e-30", "fast"] {
+            assert!(parse_rate(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn streams_by_name() {

@@ -15,7 +15,7 @@ use watertable_client::{AuditEvent, Client};
 
 use super::{
     Error, Global,
-    output::{Output, print_json, print_line, print_table},
+    output::{Output, print_json, print_line, print_lines, print_table},
     time,
 };
 
@@ -144,7 +144,7 @@ async fn rotate(global: &Global, timeout: Duration) -> Result<(), Error> {
     }
     Ok(match global.output {
         Output::Json => print_json(&json!({ "rotated": true })),
-        Output::Table => print_line(
+        Output::Table => print_lines(
             "all nodes have the new secret; the old one and all tokens are invalid\n\
              a new node, or a pod on an empty volume, now needs a token of `watertable cluster invite`",
         ),
