@@ -17,6 +17,7 @@ use tokio::{
     task::JoinSet,
 };
 use watertable_core::model::id::GroupId;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Each thread has a link to every other node, so more threads would take too many connections in a large cluster.
 const THREADS_MAX: usize = 8;
@@ -61,9 +62,9 @@ impl GroupThreads {
         self.0.0.len().max(1)
     }
 
-    /// The number of a group's thread.
+    /// The number of a group's thread. It is the same on all nodes that have as many threads.
     pub fn thread_of(&self, group: GroupId) -> usize {
-        (group.0 % self.count() as u64) as usize
+        thread_of(group, self.count())
     }
 
     /// While the result exists, new tasks are spawned on a thread. The number may be that of another node's thread.
@@ -80,6 +81,11 @@ impl GroupThreads {
         let _entered = self.enter(thread);
         in_task(work)
     }
+}
+
+/// A node often leads every third group, or every fifth. The remainder of the id itself could put all of those on one thread.
+fn thread_of(group: GroupId, threads: usize) -> usize {
+    (xxh3_64(&group.0.to_le_bytes()) % threads as u64) as usize
 }
 
 /// Lets the tasks run first that are ready on this thread. Unlike `yield_now`, it does not ask the system for new events, so a task
@@ -133,8 +139,19 @@ mod tests {
     #[tokio::test]
     async fn the_tasks_of_a_group_stay_on_its_thread() {
         let threads = GroupThreads::start(3).unwrap();
-        for (group, name) in [(1, "groups-1"), (4, "groups-1"), (5, "groups-2")] {
-            assert_eq!(thread_name(&threads, group).await.unwrap(), name);
+        for group in 0..6 {
+            let name = format!("groups-{}", threads.thread_of(GroupId(group)));
+            assert_eq!(thread_name(&threads, group).await, Some(name));
+        }
+    }
+
+    #[test]
+    fn the_groups_that_one_node_leads_use_all_threads() {
+        for (nodes, threads) in [(3, 3), (3, 6), (4, 2), (4, 8), (5, 5), (7, 7)] {
+            let led = (1..=64).map(|number| GroupId(number * nodes));
+            let used: std::collections::BTreeSet<usize> =
+                led.map(|group| thread_of(group, threads)).collect();
+            assert_eq!(used.len(), threads, "{nodes} nodes");
         }
     }
 
