@@ -60,6 +60,10 @@ impl Ranking {
         let mut standings = self.standings();
         if index > standings.acknowledged {
             standings.acknowledged = index;
+            // The other follower may be down, and then never answers last.
+            if standings.slower == Some((follower, LEAD)) {
+                standings.slower = Some((follower, LEAD - 1));
+            }
             return;
         }
         standings.slower = match standings.slower {
@@ -259,6 +263,14 @@ mod tests {
         assert!(!ranking.is_slower(SLOW));
         race(&ranking, [FAST, SLOW], 1);
         assert!(ranking.is_slower(SLOW) && !ranking.is_slower(FAST));
+    }
+
+    #[test]
+    fn the_slower_follower_is_needed_once_it_answers_alone() {
+        let ranking = Ranking::default();
+        race(&ranking, [FAST, SLOW], LEAD);
+        ranking.record(SLOW, 100);
+        assert!(!ranking.is_slower(SLOW));
     }
 
     #[tokio::test(start_paused = true)]
