@@ -5,7 +5,7 @@
 //!   matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
 //! - `serve_messages` is the other end of such a stream.
 //! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
-//! - Between nodes of 0.5 and later, `links` take the messages and the calls over from these streams. The pings stay.
+//! - Between nodes of 0.5 and later, `links` carry the messages and the calls. The streams then carry only pings.
 //!
 //! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
 //! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by

@@ -650,6 +650,7 @@ impl Group {
             }
             Body::Hello(_)
             | Body::Ping(_)
+            | Body::Barrier(_)
             | Body::AppendAnswer(_)
             | Body::VoteAnswer(_)
             | Body::TransferAnswer(_)

@@ -35,8 +35,9 @@ pub const LINK_MARK: u8 = 0xf7;
 const LENGTH_BYTES: usize = 4;
 /// As for gRPC's messages between nodes.
 const FRAME_BYTES_MAX: usize = 4 * RPC_BYTES_MAX;
-/// The room that a read has at least, and the room that is made for it otherwise.
+/// The buffer grows before a read if it has less free space than this.
 const READ_BYTES_MIN: usize = 4 * 1024;
+/// It then gets at least this much free space.
 const READ_BYTES: usize = 64 * 1024;
 /// A larger buffer is freed after its frame.
 const KEPT_BYTES_MAX: usize = 256 * 1024;

@@ -8,7 +8,10 @@
 //! links end with that stream. Without a link, messages and calls take the streams. That is so for nodes of 0.4 and earlier, and behind a
 //! proxy that passes only HTTP.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use futures::{StreamExt, future::join_all, stream};
 use prost::Message as _;
@@ -16,7 +19,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use watertable_wire::rpc::{
     Io,
-    wire::peer::{CallRequest, Frame, LinkHello, Message, message::Body},
+    wire::peer::{Barrier, CallRequest, Frame, LinkHello, Message, message::Body},
 };
 
 use super::{
@@ -103,9 +106,22 @@ impl Dialler {
         Ok((reader, writer))
     }
 
+    /// Waits until the other node has got the messages that have taken the stream so far. Returns whether it has.
+    async fn wait_for_stream(&self) -> bool {
+        let id = self.shared.ids.fetch_add(1, Ordering::Relaxed);
+        let barrier = Message { group: 0, id, body: Some(Body::Barrier(Barrier {})) };
+        let Some(response) = self.peer.stream.request(barrier) else { return false };
+        // The pings limit this wait: if the stream falls silent, all links end.
+        response.await.is_ok()
+    }
+
     async fn carry_messages(&self, thread: usize, reader: Reader, writer: Writer) {
         let (route, outbox) = Route::new();
         lock(&self.peer.links)[thread] = Some(route.clone());
+        // A leader takes an append that overtakes an earlier one for a sign that the follower has lost entries.
+        if !self.wait_for_stream().await {
+            return;
+        }
         let frames =
             stream::unfold(outbox, |mut outbox| async move { Some((outbox.next_frame().await, outbox)) });
         let on_frame = |frame: Frame| {

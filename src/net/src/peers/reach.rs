@@ -1,4 +1,4 @@
-//! What nodes tell each other of their links and their disks, and which third node reaches one that this node does not.
+//! What nodes tell each other of their connections and their disks, and which third node reaches one that this node does not.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 

@@ -198,6 +198,7 @@ impl PeerService {
                     accepts_links: true,
                 }))
             }
+            Body::Barrier(_) => MessageResponse::Now(body),
             _ if node.is_obsolete(GroupId(group), from) => MessageResponse::Now(Body::Refused(Refused {
                 reason: "the sender is no longer a member of the group".to_owned(),
             })),
