@@ -15,23 +15,13 @@ pub(crate) struct RetryCount<'a> {
     pub address: &'a Address,
 }
 
-/// What the cluster knows of a table's retries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Counted {
-    Retries(u64),
-    /// The consumer is new, for example because the destination has moved to another host.
-    Nothing,
-    /// The node is of version 0.4.
-    Unsupported,
-}
-
 impl RetryCount<'_> {
-    async fn exchange(self, progress: &Progress, count: Option<u64>) -> Result<Counted, Error> {
+    /// Raises the stored count to `count`, and returns the stored count. `None`: the consumer is new, or some nodes are of version 0.4.
+    async fn exchange(self, progress: &Progress, count: Option<u64>) -> Result<Option<u64>, Error> {
         let consumer = self.address.consumer(&progress.id);
         match self.client.count_sink_retries(&progress.table.name, &consumer, count).await {
-            Ok(stored) => Ok(stored.map_or(Counted::Nothing, Counted::Retries)),
-            Err(error) if error.code() == Code::Unimplemented => Ok(Counted::Unsupported),
-            Err(error) => Err(error.into()),
+            Err(error) if error.code() == Code::Unimplemented => Ok(None),
+            stored => Ok(stored?),
         }
     }
 
@@ -40,34 +30,32 @@ impl RetryCount<'_> {
         self.exchange(progress, Some(progress.retry_count)).await.map(drop)
     }
 
-    /// For a progress that begins a copy. The copy brings all items that were ever retried.
-    pub(crate) async fn begin_copy(self, progress: &mut Progress) -> Result<(), Error> {
-        if let Counted::Retries(count) = self.exchange(progress, Some(progress.retry_count)).await? {
-            progress.retry_count = count;
-        }
+    /// Gives a progress and the cluster the higher of their counts. The mirror must have all retried items, or be about to be copied.
+    pub(crate) async fn align(self, progress: &mut Progress) -> Result<(), Error> {
+        let stored = self.exchange(progress, Some(progress.retry_count)).await?;
+        progress.retry_count = stored.unwrap_or(progress.retry_count);
+        progress.is_count_in_cluster = stored.is_some();
         Ok(())
     }
 
     /// Why a mirror needs a new copy, if it may lack items that were retried.
     pub(crate) async fn find_lost_retries(self, progress: &Progress) -> Result<Option<String>, Error> {
-        let counted = self.exchange(progress, None).await?;
-        if may_lack_retries(progress.retry_count, progress.has_failures, counted) {
-            return Ok(Some(format!(
+        let stored = self.exchange(progress, None).await?;
+        Ok(may_lack_retries(progress, stored).then(|| {
+            format!(
                 "the mirror of table {} was restored or moved, and may lack items that were retried from the failure table",
                 progress.table.name
-            )));
-        }
-        self.store(progress).await?;
-        Ok(None)
+            )
+        }))
     }
 }
 
-/// `retry_count`, `has_failures`: as saved in the mirror.
-fn may_lack_retries(retry_count: u64, has_failures: bool, counted: Counted) -> bool {
-    match counted {
-        Counted::Retries(count) => count > retry_count,
-        Counted::Nothing => has_failures,
-        Counted::Unsupported => false,
+/// `stored`: the cluster's count.
+fn may_lack_retries(progress: &Progress, stored: Option<u64>) -> bool {
+    match stored {
+        Some(count) => count > progress.retry_count,
+        // The count was left with an earlier consumer, for example because the destination has moved to another host.
+        None => progress.is_count_in_cluster && progress.has_failures,
     }
 }
 
@@ -91,17 +79,30 @@ pub(crate) async fn find_unwatched_emptying(
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_mirror_lacks_retries_that_only_the_cluster_has_counted() {
-        assert!(may_lack_retries(1, true, Counted::Retries(2)));
-        assert!(!may_lack_retries(2, true, Counted::Retries(2)));
-        // The sink was killed between its commit and its report. The failures are then still stored.
-        assert!(!may_lack_retries(3, true, Counted::Retries(2)));
+    fn progress(retry_count: u64, has_failures: bool, is_count_in_cluster: bool) -> Progress {
+        let mut progress = Progress::decode(crate::progress::tests::SAVED).unwrap();
+        progress.retry_count = retry_count;
+        progress.has_failures = has_failures;
+        progress.is_count_in_cluster = is_count_in_cluster;
+        progress
     }
 
     #[test]
-    fn without_a_count_in_the_cluster_any_failure_may_have_been_retried() {
-        assert!(may_lack_retries(0, true, Counted::Nothing));
-        assert!(!may_lack_retries(0, false, Counted::Nothing));
+    fn a_mirror_lacks_retries_that_only_the_cluster_has_counted() {
+        assert!(may_lack_retries(&progress(1, true, true), Some(2)));
+        assert!(!may_lack_retries(&progress(2, true, true), Some(2)));
+        // The sink was killed between its commit and its report. The failures are then still stored.
+        assert!(!may_lack_retries(&progress(3, true, true), Some(2)));
+    }
+
+    #[test]
+    fn if_the_count_is_gone_any_failure_may_have_been_retried() {
+        assert!(may_lack_retries(&progress(0, true, true), None));
+        assert!(!may_lack_retries(&progress(0, false, true), None));
+    }
+
+    #[test]
+    fn a_cluster_that_could_not_count_before_its_upgrade_causes_no_copy() {
+        assert!(!may_lack_retries(&progress(0, true, false), None));
     }
 }

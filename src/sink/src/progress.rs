@@ -53,6 +53,9 @@ pub(crate) struct Progress {
     /// Rises with each commit that has items of a failure table: see `lost_rows`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub retry_count: u64,
+    /// Whether the cluster has stored that count, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_count_in_cluster: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -90,6 +93,7 @@ impl Progress {
             failure_table: None,
             has_failures: false,
             retry_count: 0,
+            is_count_in_cluster: false,
         }
     }
 
@@ -173,10 +177,10 @@ pub(crate) fn random_id() -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    const SAVED: &str = r#"{"version":1,"id":"a","table":{"name":"orders","key":{"partition":{"name":"id","kind":"S"},"sort":null},"selection":{"filters":["{}"],"columns":[{"name":"n","kind":"bigint"}],"format":"Plain"}},"copy":2,"timeline":"t","position":"p","resolved_ms":5,"witness":7}"#;
+    pub(crate) const SAVED: &str = r#"{"version":1,"id":"a","table":{"name":"orders","key":{"partition":{"name":"id","kind":"S"},"sort":null},"selection":{"filters":["{}"],"columns":[{"name":"n","kind":"bigint"}],"format":"Plain"}},"copy":2,"timeline":"t","position":"p","resolved_ms":5,"witness":7}"#;
 
     #[test]
     fn saved_progress_stays_readable() {

@@ -242,17 +242,19 @@ impl Session<'_> {
     /// Errors: the mirror of a table needs a new copy, which is then saved as due.
     async fn check_rows(&self, saved: &[Progress], at: usize, joined: &mut Progress) -> Result<(), Error> {
         let retry_count = self.retry_count(&saved[at]);
-        if joined.copy > saved[at].copy {
+        let mut cause = None;
+        if joined.copy == saved[at].copy {
+            cause = lost_rows::find_unwatched_emptying(self.destination, at, joined).await?;
+            if let (None, Some(retry_count)) = (&cause, retry_count) {
+                cause = retry_count.find_lost_retries(joined).await?;
+            }
+        }
+        let Some(cause) = cause else {
             if let Some(retry_count) = retry_count {
-                retry_count.begin_copy(joined).await?;
+                retry_count.align(joined).await?;
             }
             return Ok(());
-        }
-        let mut cause = lost_rows::find_unwatched_emptying(self.destination, at, joined).await?;
-        if let (None, Some(retry_count)) = (&cause, retry_count) {
-            cause = retry_count.find_lost_retries(joined).await?;
-        }
-        let Some(cause) = cause else { return Ok(()) };
+        };
         let Progress { table, timeline, .. } = joined.clone();
         let mut committed = saved.to_vec();
         committed[at].demand_copy(DueCopy { table, timeline, cause: cause.clone() });

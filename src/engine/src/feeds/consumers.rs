@@ -187,8 +187,8 @@ impl Feeds {
     ) -> Result<Option<u64>, Error> {
         self.node.catch_up().await?;
         if self.node.catalog().format < format::SINK_REPORTS {
-            // Sinks must go on during an upgrade. Nothing is stored then, so no higher count is known.
-            return Ok(Some(count.unwrap_or(0)));
+            // Sinks must go on during an upgrade, although nothing can be stored yet.
+            return Ok(None);
         }
         let (consumer, table) = self.consumer(table, name).await?;
         let stored = consumer.sink_retry_count;
