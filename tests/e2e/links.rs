@@ -95,9 +95,9 @@ async fn is_accepted(node: &Node, cluster_id: &str, secret: &str) -> bool {
     // The cluster, the sender, the receiver, and a format that is new enough.
     let hello = join([field(1, cluster_id.as_bytes()), number(2, 2), number(4, 1), number(5, 100)]);
     let frame = join([field(1, &hello), field(2, secret.as_bytes())]);
-    let length = u32::try_from(frame.len()).unwrap().to_be_bytes().to_vec();
-    let mut link = TcpStream::connect(&node.address).await.unwrap();
-    link.write_all(&join([vec![LINK_MARK], length, frame])).await.unwrap();
+    let length = u32::try_from(frame.len()).expect("it is short").to_be_bytes().to_vec();
+    let mut link = TcpStream::connect(&node.address).await.expect("the node listens");
+    link.write_all(&join([vec![LINK_MARK], length, frame])).await.expect("the node reads");
     link.read_u32().await.is_ok()
 }
 

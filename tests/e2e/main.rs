@@ -39,6 +39,7 @@ mod expiry;
 mod failover;
 mod files;
 mod growth;
+mod hardening;
 mod indexes;
 mod item_refusals;
 mod items;

@@ -52,6 +52,22 @@ def test_the_service_of_the_nodes_needs_their_certificate(own):
             peer_status(node, foreign, method, secret_of(node))
 
 
+def test_a_link_needs_the_certificate_of_a_node_besides_the_secret(own):
+    node = own.start(1, PLAIN).nodes[0]
+
+    def text_field(number, text):
+        return bytes([number << 3 | 2, len(text)]) + text
+
+    # The cluster, the sender 2, the receiver 1, and a format that is new enough.
+    hello = text_field(1, own.json("cluster", "status")["clusterId"].encode()) + bytes([0x10, 2, 0x20, 1, 0x28, 100])
+    frame = text_field(1, hello) + text_field(2, secret_of(node).encode())
+    without_tls = socket.create_connection(("127.0.0.1", node.port), timeout=30)
+    for stream in (without_tls, connect(node, ssl._create_unverified_context(), NODES)):
+        with stream:
+            stream.sendall(b"\xf7" + len(frame).to_bytes(4, "big") + frame)
+            assert stream.recv(4) == b"", "an accepted link gets an empty frame"
+
+
 def test_only_a_current_token_of_this_cluster_lets_a_node_in(own, cluster):
     first = own.start(1).nodes[0]
     for token, why in [

@@ -82,7 +82,7 @@ impl Recount {
 }
 
 /// Says that a child's estimated sizes were a share of exact sizes. The errors of all descendants' estimates then add up to zero.
-/// A repair uses that to prove that a child is complete which has not been able to count its items.
+/// A repair uses that to prove that a child is complete, although the child could not count its items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     /// The hashes of the nearest ancestor that had exact sizes. That is the parent, unless it was split before it had counted.

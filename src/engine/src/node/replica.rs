@@ -7,11 +7,11 @@
 pub(super) mod dedup;
 pub(crate) mod deletion;
 mod evaluation;
+mod habit;
 pub(super) mod handle;
 pub(super) mod queue;
 pub(super) mod reporter;
 pub(super) mod rest;
-mod returns;
 pub(super) mod term;
 mod throttle;
 

@@ -7,7 +7,7 @@
 //! entries' writers have sent their next request.
 //!
 //! A table that is not busy never waits, and no table waits for another. Nor does a window wait for writers that do not come back
-//! (`returns`).
+//! (`habit`).
 
 use std::{
     collections::VecDeque,
@@ -26,7 +26,7 @@ use tokio::{
 };
 use watertable_net::threads::after_ready_tasks;
 
-use super::returns::{Arrivals, Returns};
+use super::habit::{Arrivals, WriterHabit};
 
 /// Requests that may wait for a replica; further writes are refused.
 const QUEUE_WRITES_MAX: usize = 4096;
@@ -90,7 +90,7 @@ struct Window {
     has_waited: bool,
     /// The arrivals while the previous window waited for writers, until that wait is judged.
     previous_wait: Option<Arrivals>,
-    returns: Returns,
+    habit: WriterHabit,
 }
 
 impl Window {
@@ -108,13 +108,13 @@ impl Window {
             return Some(self.started.at + ENTRY_WAIT_MAX);
         }
         let took = self.last_finished.since(self.started).within;
-        let patience = self.returns.patience(took)?.min(WRITER_WAIT_MAX);
-        (self.waiting < self.writers * 7 / 8).then(|| self.last_finished.at + patience)
+        let wait_max = self.habit.wait_max(took)?.min(WRITER_WAIT_MAX);
+        (self.waiting < self.writers * 7 / 8).then(|| self.last_finished.at + wait_max)
     }
 
     fn start_next(&mut self, now: Mark) {
         if self.writers >= BUSY_WRITERS_MIN {
-            self.returns.on_busy_window();
+            self.habit.on_busy_window();
         }
         self.previous_wait = std::mem::take(&mut self.has_waited).then(|| now.since(self.last_finished));
         self.number += 1;
@@ -124,7 +124,7 @@ impl Window {
 
     fn on_entries_finished(&mut self) {
         if let Some(waiting) = self.previous_wait.take() {
-            self.returns.on_waited(waiting, self.last_finished.since(self.started));
+            self.habit.on_waited(waiting, self.last_finished.since(self.started));
         }
     }
 }

@@ -33,7 +33,7 @@ impl Arrivals {
 
 /// What is known about a table's writers on this node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Returns {
+pub(super) struct WriterHabit {
     /// 0: the windows do not wait.
     confidence: u32,
     trial_interval: u32,
@@ -41,16 +41,16 @@ pub(super) struct Returns {
     windows_left: u32,
 }
 
-impl Default for Returns {
+impl Default for WriterHabit {
     /// The first busy window is a trial.
     fn default() -> Self {
         Self { confidence: 1, trial_interval: TRIAL_INTERVAL_MIN, windows_left: 0 }
     }
 }
 
-impl Returns {
+impl WriterHabit {
     /// How long to wait for the writers of an entry that took this long. `None`: not at all.
-    pub(super) fn patience(self, took: Duration) -> Option<Duration> {
+    pub(super) fn wait_max(self, took: Duration) -> Option<Duration> {
         match self.confidence {
             0 => None,
             CONFIDENCE_MAX => Some(2 * took),
@@ -90,13 +90,13 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// Plays busy windows, in each of which so many requests arrive per millisecond. Returns the numbers of the windows that wait.
-    fn waiting_windows(returns: &mut Returns, windows: u32, waiting: u64, in_flight: u64) -> Vec<u32> {
+    fn waiting_windows(habit: &mut WriterHabit, windows: u32, waiting: u64, in_flight: u64) -> Vec<u32> {
         let arrivals = |count| Arrivals { count, within: MS };
         let waits = |_: &u32| {
-            let waits = returns.patience(MS).is_some();
-            returns.on_busy_window();
+            let waits = habit.wait_max(MS).is_some();
+            habit.on_busy_window();
             if waits {
-                returns.on_waited(arrivals(waiting), arrivals(in_flight));
+                habit.on_waited(arrivals(waiting), arrivals(in_flight));
             }
             waits
         };
@@ -105,23 +105,23 @@ mod tests {
 
     #[test]
     fn independent_writers_get_only_trials_that_become_rare() {
-        let trials = waiting_windows(&mut Returns::default(), 1000, 10, 10);
+        let trials = waiting_windows(&mut WriterHabit::default(), 1000, 10, 10);
         assert_eq!(trials, [0, 17, 50, 115, 244, 501, 758]);
     }
 
     #[test]
     fn writers_that_come_back_are_waited_for_despite_one_exception() {
-        let mut returns = Returns::default();
-        assert_eq!(waiting_windows(&mut returns, 10, 50, 5).len(), 10);
-        assert_eq!(returns.patience(MS), Some(2 * MS));
-        waiting_windows(&mut returns, 1, 10, 10);
-        assert_eq!(waiting_windows(&mut returns, 10, 50, 5).len(), 10);
+        let mut habit = WriterHabit::default();
+        assert_eq!(waiting_windows(&mut habit, 10, 50, 5).len(), 10);
+        assert_eq!(habit.wait_max(MS), Some(2 * MS));
+        waiting_windows(&mut habit, 1, 10, 10);
+        assert_eq!(waiting_windows(&mut habit, 10, 50, 5).len(), 10);
     }
 
     #[test]
     fn a_trial_finds_that_the_load_has_changed() {
-        let mut returns = Returns::default();
-        waiting_windows(&mut returns, 759, 10, 10);
-        assert_eq!(waiting_windows(&mut returns, 260, 50, 5), [256, 257, 258, 259]);
+        let mut habit = WriterHabit::default();
+        waiting_windows(&mut habit, 759, 10, 10);
+        assert_eq!(waiting_windows(&mut habit, 260, 50, 5), [256, 257, 258, 259]);
     }
 }
