@@ -5,7 +5,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -133,6 +133,8 @@ pub struct Group {
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     offers: watch::Sender<()>,
     pub(super) reads: Arc<ReadTracker>,
+    /// Whether [`Group::stop`] was called.
+    is_stopped_on_purpose: Arc<AtomicBool>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
     /// within the lease. That promise is not stored, so the member waits for one lease.
@@ -272,6 +274,7 @@ impl Group {
             rival,
             offers,
             reads: Arc::default(),
+            is_stopped_on_purpose: Arc::default(),
             lease_ms,
             votes_from,
             campaigns_from,
@@ -492,8 +495,15 @@ impl Group {
     /// because its table was deleted.
     pub fn failure(&self) -> Option<String> {
         let metrics = self.raft.metrics();
-        let running = metrics.borrow_watched().running_state.clone();
-        running.err().filter(|fatal| !matches!(fatal, Fatal::Stopped)).map(|fatal| fatal.to_string())
+        let fatal = metrics.borrow_watched().running_state.clone().err()?;
+        match fatal {
+            Fatal::Stopped if self.is_stopped_on_purpose.load(Ordering::Acquire) => None,
+            // openraft stops without a cause if it finds the state machine gone before it has got that machine's error.
+            Fatal::Stopped => {
+                Some(format!("the state machine of group {} has failed: the log has the cause", self.id))
+            }
+            fatal => Some(fatal.to_string()),
+        }
     }
 
     /// Adds a learner. Returns `true` once the membership is committed; `false` after an error, or after 5 seconds:
@@ -719,6 +729,7 @@ impl Group {
 
     /// Stops the member.
     pub async fn stop(&self) {
+        self.is_stopped_on_purpose.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = self.id.0, %error, "a group did not stop cleanly");
         }

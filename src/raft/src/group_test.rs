@@ -83,6 +83,13 @@ async fn a_stopped_member_has_not_failed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_that_openraft_has_stopped_without_a_cause_has_failed() {
+    let member = single_member(&MemoryFiles::new()).await;
+    member.raft.shutdown().await.expect("it stops");
+    until("it has failed", || member.failure().is_some()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_that_cannot_write_has_failed() {
     let disk = MemoryFiles::new();
     let member = single_member(&disk).await;
