@@ -1,6 +1,7 @@
 """`consume` in each client, and how Python's blocking loops stop.
 
-The agents' loop waits 20 ms for each batch. After a timeout it stays away for `absence_millis`. A batch takes `millis`.
+The agents' loop waits 20 ms for each batch. After a timeout it creates `timeout_file`, and stays away for
+`absence_millis`. A batch takes `millis`.
 The loop acknowledges its latest batch once `acknowledge_every` records are unacknowledged."""
 
 import signal
@@ -37,10 +38,11 @@ except KeyboardInterrupt:
 """
 
 
-def test_reads_time_out_and_an_acknowledgement_frees_the_credit_of_earlier_batches(cluster, agent, start):
+def test_reads_time_out_and_an_acknowledgement_frees_the_credit_of_earlier_batches(agent, start, tmp_path):
     table = create(agent, stream=True)
-    agent.send("own_loop", **table, **LOOP | {"count": 60, "acknowledge_every": 10})
-    until("it has joined", lambda: members(cluster, table))
+    timed_out = tmp_path / "timed-out"
+    agent.send("own_loop", **table, **LOOP | {"count": 60, "acknowledge_every": 10, "timeout_file": str(timed_out)})
+    until("a read has timed out", timed_out.exists)
     fill(start("rust"), table, 60, keys=1)
     result = agent.result()
     assert [n for batch in result["batches"] for n in batch] == list(range(60))
@@ -55,16 +57,17 @@ def test_batches_grow_behind_a_slow_loop(cluster, agent, start):
     assert len(agent.result()["batches"]) < 30
 
 
-def test_a_batch_is_dropped_if_its_shard_moves_while_it_waits(cluster, start):
+def test_a_batch_is_dropped_if_its_shard_moves_while_it_waits(start, tmp_path):
     """Each loop's pull is answered while the loop is away. A second member then takes one of the two shards."""
     writer = start("rust")
     tables = {language: create(writer, stream=True, partitions=2) for language in AGENTS}
     loops = {language: start(language) for language in AGENTS}
     seconds = {language: start(language) for language in AGENTS}
     for language, table in tables.items():
-        loops[language].send("own_loop", **table, **LOOP | {"absence_millis": 12_000})
+        absence = {"absence_millis": 12_000, "timeout_file": str(tmp_path / language)}
+        loops[language].send("own_loop", **table, **LOOP | absence)
     for language, table in tables.items():
-        until("it has joined", lambda table=table: members(cluster, table))
+        until("the loop is away", (tmp_path / language).exists)
         fill(writer, table, 10)
         seconds[language].send("process", **table, **PROCESS)
     taken = {}

@@ -51,6 +51,7 @@ type call struct {
 	AcknowledgeEvery                          int    `json:"acknowledge_every"`
 	StopAt                                    int    `json:"stop_at"`
 	OnError                                   string `json:"on_error"`
+	TimeoutFile                               string `json:"timeout_file"`
 	UntilIdle                                 bool   `json:"until_idle"`
 	SkipGaps                                  bool   `json:"skip_gaps"`
 
@@ -336,6 +337,11 @@ func ownLoop(ctx context.Context, table *client.Table, c call) (any, error) {
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
 			timeouts++
+			if c.TimeoutFile != "" {
+				if err := os.WriteFile(c.TimeoutFile, nil, 0o600); err != nil {
+					return nil, err
+				}
+			}
 			sleep(c.AbsenceMillis)
 			continue
 		} else if err == io.EOF {

@@ -1,6 +1,6 @@
 // The agent of TypeScript's client; see conftest.py.
 
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Decimal, Transaction, WatertableError } from "watertable/client";
@@ -128,6 +128,7 @@ async function ownLoop(table, call) {
         });
         if (!next) {
             timeouts++;
+            if (call.timeout_file) writeFileSync(call.timeout_file, "");
             await sleep(call.absence_millis);
             continue;
         }

@@ -171,6 +171,8 @@ async def own_loop(table, call):
             batch = await done(consumer.next(timeout=0.02))
         except TimeoutError:
             timeouts += 1
+            if "timeout_file" in call:
+                await asyncio.to_thread(pathlib.Path(call["timeout_file"]).touch)
             await asyncio.sleep(call["absence_millis"] / 1000)
             continue
         if not batch:

@@ -240,6 +240,9 @@ async fn own_loop(client: &Client, table: &TableName, call: &Value) -> Result<Va
     while Some(batches.concat().len() as u64) < call["count"].as_u64() {
         let Ok(next) = timeout(Duration::from_millis(20), consumption.next()).await else {
             timeouts += 1;
+            if let Some(path) = call["timeout_file"].as_str() {
+                std::fs::write(path, "").expect("the folder exists");
+            }
             sleep(millis(call, "absence_millis")).await;
             continue;
         };
