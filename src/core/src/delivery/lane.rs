@@ -348,6 +348,10 @@ impl Lane {
     /// Whether the lane has a use for more records. With `reads_ahead`, it also takes them while it has others to deliver.
     /// A lane whose function fails takes only those of its batch.
     pub fn wants_records(&self, reads_ahead: bool, now_ms: u64) -> bool {
+        // Records beyond those of a running call or discard would be shed at once, and read again without end.
+        if self.busy.is_some() && !reads_ahead {
+            return false;
+        }
         if self.wants_more() {
             return self.due_ms() <= now_ms;
         }

@@ -160,6 +160,22 @@ fn a_lane_that_pauses_sheds_all_and_reads_its_batch_again_when_that_is_due() {
 }
 
 #[test]
+fn what_is_shed_while_a_part_of_a_batch_is_given_up_is_not_read_again_at_once() {
+    let mut lane = lane(&settings());
+    offer(&mut lane, 0..1, 0);
+    offer(&mut lane, 1..3, 1000);
+    let now_ms = RETENTION_MS + 1;
+    assert!(matches!(lane.next_action(now_ms), LaneAction::Discard(..)));
+
+    lane.shed(now_ms);
+    assert_eq!(lane.waiting().0, 1, "only the first record is too old");
+    assert!(!lane.wants_records(false, now_ms), "the rest would be shed again");
+
+    lane.on_discarded(now_ms);
+    assert!(lane.wants_records(false, now_ms));
+}
+
+#[test]
 fn records_that_their_destination_has_not_taken_are_given_up_again() {
     let mut lane = lane(&Settings { retries_max: Some(0), ..settings() });
     offer(&mut lane, 0..2, 0);
