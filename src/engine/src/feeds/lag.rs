@@ -114,3 +114,18 @@ pub(crate) fn is_at_risk(node: &Node, table: &Table, oldest_ms: u64) -> bool {
     let created_ms = node.now_ms().saturating_sub(oldest_ms);
     oldest_ms > table.retention_of(created_ms, node.local_retention_ms()) / 2
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_after_an_outdated_position_is_an_unknown_lag() {
+        let gap = Lag { age_ms: Some(5), has_gap: true };
+        assert_eq!(gap.unless_outdated(true), Lag { age_ms: None, has_gap: false });
+        assert_eq!(gap.unless_outdated(false), gap);
+
+        let behind = Lag { age_ms: Some(5), has_gap: false };
+        assert_eq!(behind.unless_outdated(true), behind);
+    }
+}
