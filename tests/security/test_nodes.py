@@ -59,7 +59,8 @@ def test_a_link_needs_the_certificate_of_a_node_besides_the_secret(own):
         return bytes([number << 3 | 2, len(text)]) + text
 
     # The cluster, the sender 2, the receiver 1, and a format that is new enough.
-    hello = text_field(1, own.json("cluster", "status")["clusterId"].encode()) + bytes([0x10, 2, 0x20, 1, 0x28, 100])
+    cluster_id = json.loads((node.data / "node.json").read_text())["cluster_id"]
+    hello = text_field(1, cluster_id.encode()) + bytes([0x10, 2, 0x20, 1, 0x28, 100])
     frame = text_field(1, hello) + text_field(2, secret_of(node).encode())
     without_tls = socket.create_connection(("127.0.0.1", node.port), timeout=30)
     for stream in (without_tls, connect(node, ssl._create_unverified_context(), NODES)):
