@@ -369,10 +369,9 @@ impl Items for Store {
         let ranges = KeyRange::all(ranges);
         let emptied = self.give_up(group).and_then(|()| {
             // The mark of a removal that damage has kept from ending would later delete the new items.
-            if self.has_damaged_files() {
-                let unfinished = self.shown().overlapping(&ranges);
-                self.remove_finish(&unfinished, &|| true)?;
-            }
+            // Such a mark outlasts the repair of the damage.
+            let unfinished = self.shown().overlapping(&ranges);
+            self.remove_finish(&unfinished, &|| true)?;
             self.begin(group, ranges.clone())?;
             ranges.iter().try_for_each(|range| self.empty(range, false, &|| true))
         });

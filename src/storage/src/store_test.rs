@@ -260,6 +260,21 @@ fn removals_that_were_only_begun_are_finished_after_a_crash() {
 }
 
 #[test]
+fn a_removal_that_ends_late_leaves_the_items_of_a_later_import() {
+    let memory = super::MemoryItems::new();
+    let items = memory.items();
+    let (parent, child) = (GroupId(1), GroupId(2));
+    items.remove_begin(parent, &[(key(0, 0), Some(key(2, 0)))]).unwrap();
+
+    items.import_begin(child, &[(key(1, 0), Some(key(2, 0)))]).unwrap();
+    items.import_chunk(child, &[(key(1, 5), value(3))]).unwrap();
+    items.import_finish(child, value(1)).unwrap();
+    items.remove_finish(&[parent], &|| true).unwrap();
+
+    assert_eq!(all(&*items.view().unwrap()), [(key(1, 5), value(3))]);
+}
+
+#[test]
 fn memory_does_what_a_map_does() {
     history(Engine::Memory, 300, 60);
 }

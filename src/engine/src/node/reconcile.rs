@@ -77,7 +77,9 @@ pub(super) async fn run(node: Node, timing: Timing) {
             group = next_seal(&node, awaited_seals) => drop(pending.insert(group)),
             Some(groups) = jobs.next() => {
                 busy.retain(|group| !groups.contains(group));
-                deleting.retain(|group, _| busy.contains(group) || node.log().state(*group).is_some());
+                deleting.retain(|group, removal| {
+                    busy.contains(group) || node.log().state(*group).is_some() || removal.has_items_left(&node)
+                });
                 pending.extend(groups);
             }
         }
@@ -123,8 +125,10 @@ impl Reconciler {
             }
             let logged = node.log().state(group);
             let Some(partition) = catalog.partitions.get(&group) else {
-                if is_deleted(&catalog, group) && (logged.is_some() || node.running_replica(group).is_some())
-                {
+                let is_here = logged.is_some()
+                    || node.running_replica(group).is_some()
+                    || self.deleting.contains_key(&group);
+                if is_deleted(&catalog, group) && is_here {
                     self.stop(group, previous.partitions.get(&group), None).await?;
                     removals.insert(group);
                 }

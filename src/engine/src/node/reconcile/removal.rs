@@ -35,6 +35,11 @@ impl Removal {
     pub(super) fn overlaps(&self, partition: &Partition) -> bool {
         self.items.is_some_and(|(table, range)| table == partition.table && range.overlaps(partition.range))
     }
+
+    /// Whether the store has begun to delete the items, and has not finished. Damage can delay that until after the log is gone.
+    pub(super) fn has_items_left(&self, node: &Node) -> bool {
+        self.items.is_some_and(|(table, range)| node.items().hides(&all_ranges(table, range)))
+    }
 }
 
 /// Stops a replica if it runs: one that still applied entries would restore some of its items. `partition`: as it was last
