@@ -9,6 +9,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use watertable_core::{model::TableName, partition::table_range};
+use watertable_engine::node::Node;
 use watertable_log::{Crash, Files, MemoryFiles};
 
 use super::{
@@ -99,8 +100,9 @@ impl World {
     pub(super) fn lose_log_ends(&mut self, marks: &mut Marks) {
         for (number, down) in self.damage.losing.clone() {
             let machine = self.machines[number].clone();
-            let Some((path, write)) = machine.node().and_then(|_| witnessed_last_write(&machine.files))
-            else {
+            // If the node is the only voter of a group, no other node need have the write, and only an operator can help.
+            let node = machine.node().filter(|node| !is_only_voter(node));
+            let Some((path, write)) = node.and_then(|_| witnessed_last_write(&machine.files)) else {
                 continue;
             };
             // After a loss, the file names the lost write for a moment, although other writes have taken its place.
@@ -195,4 +197,9 @@ fn witnessed_last_write(files: &MemoryFiles) -> Option<(PathBuf, Range<u64>)> {
         }
     }
     found
+}
+
+/// Whether a group of the node has a single voter, as the catalog has in a cluster's first moments.
+fn is_only_voter(node: &Node) -> bool {
+    node.inspect().iter().any(|member| member.status.voters.len() == 1)
 }
