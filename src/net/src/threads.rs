@@ -22,8 +22,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Each thread has a link to every other node, so more threads would take too many connections in a large cluster.
 const THREADS_MAX: usize = 8;
 
-/// How long an idle thread for blocking work stays. Such threads take work in turn, so with a long time a light load keeps all that a
-/// burst has started. Each holds on to the memory that it has once used.
+/// How long an idle thread for blocking work stays. The idle threads get new work round-robin. With a long keep-alive, a light
+/// load would therefore keep every thread that a burst has started, and each thread keeps the memory that it has once used.
 pub const BLOCKING_KEEP_ALIVE: Duration = Duration::from_millis(100);
 
 /// The threads for the groups of a node. By default there are none, and all tasks run on the caller's runtime. Cheap to clone.

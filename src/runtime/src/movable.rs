@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn a_connection_outlives_the_runtime_that_has_accepted_it() {
         let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
-        let (first, second) = (runtime(), runtime());
+        let first = runtime();
+        let second = runtime();
         let listener = first.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let mut client = second.block_on(TcpStream::connect(listener.local_addr().unwrap())).unwrap();
         let stream = MovableStream::new(first.block_on(listener.accept()).unwrap().0);

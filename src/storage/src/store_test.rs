@@ -263,7 +263,8 @@ fn removals_that_were_only_begun_are_finished_after_a_crash() {
 fn a_removal_that_ends_late_leaves_the_items_of_a_later_import() {
     let memory = super::MemoryItems::new();
     let items = memory.items();
-    let (parent, child) = (GroupId(1), GroupId(2));
+    let parent = GroupId(1);
+    let child = GroupId(2);
     items.remove_begin(parent, &[(key(0, 0), Some(key(2, 0)))]).unwrap();
 
     items.import_begin(child, &[(key(1, 0), Some(key(2, 0)))]).unwrap();

@@ -41,7 +41,7 @@ impl Peers {
             return None;
         }
         let reaches_it =
-            |other: NodeId| self.peer(other).is_ok_and(|it| lock(&it.state).reached.contains(&node.0));
+            |other: NodeId| self.peer(other).is_ok_and(|peer| lock(&peer.state).reached.contains(&node.0));
         self.nodes().into_iter().find(|other| self.is_alive(*other) && reaches_it(*other))
     }
 

@@ -164,7 +164,8 @@ impl PeerService {
         }
         let from = self.admit(link.hello.hello.as_ref()?).ok()?;
         let Self { node } = self;
-        let (receiver, executor) = (node.clone(), node.clone());
+        let receiver = node.clone();
+        let executor = node.clone();
         let handle = move |group, body| Self::on_message(&receiver, from, group, body);
         let execute = move |call| execute(executor.clone(), call).map(Result::ok).boxed();
         Some(Box::pin(async move {
