@@ -1,15 +1,17 @@
 //! Within `--erase-within` after a change was trimmed or its table was removed, the change is in no file of a node's log.
 //!
-//! This searches every byte of those files, also of spares and behind the ends of segments. It looks for the header of a
-//! frame of entries, because the entries themselves may be compressed or encrypted.
+//! This searches every byte of those files, also of spares and behind the ends of segments: see `frames`.
 //!
 //! The time starts again for a node that is down or cut off, or whose disk has a fault. For one partition, it also starts again
 //! while that has no majority, or while one of its replicas is catching up. `docs/guarantees.md` gives these reasons.
 
-use std::{collections::BTreeMap, ops::Range, path::Path};
+mod frames;
+
+use std::{collections::BTreeMap, path::Path};
 
 use watertable_core::model::id::GroupId;
 
+use self::frames::{Frame, FrameSearch};
 use super::pauses::Cluster;
 use crate::{
     history::{Micros, NEVER, show},
@@ -17,43 +19,6 @@ use crate::{
     verdict::{Marks, Violation},
     world::machine::{self, LOG_DIRECTORY},
 };
-
-/// Frames begin at multiples of this, and their headers have so many bytes (`src/log/src/frame.rs`).
-const ALIGNMENT: usize = 8;
-const HEADER_BYTES: usize = 56;
-/// The last four bytes of the header of a frame of entries.
-const KIND_ENTRIES: [u8; 4] = [1, 0, 0, 0];
-
-/// What the header of a frame of entries says.
-#[derive(Debug, PartialEq, Eq)]
-struct Frame {
-    group: GroupId,
-    term: u64,
-    indexes: Range<u64>,
-}
-
-/// Everything in a stretch of a file that looks like the header of a frame of entries.
-fn frames_in(bytes: &[u8]) -> impl Iterator<Item = Frame> {
-    let headers = bytes.windows(HEADER_BYTES).step_by(ALIGNMENT);
-    headers.filter(|header| header[52..] == KIND_ENTRIES).filter_map(frame_of)
-}
-
-/// `None`: the bytes are no header. Checkpoints and footers have small numbers, too, but none that fit together like this.
-/// The checksum is not used, because a frame that is half overwritten still holds data.
-fn frame_of(header: &[u8]) -> Option<Frame> {
-    let long = |at: usize| u64::from_le_bytes(*header[at..].first_chunk().expect("it is in the header"));
-    let short = |at: usize| long(at) & u64::from(u32::MAX);
-    let length = short(0);
-    let life = short(40);
-    let batch_offset = short(44);
-    let count = short(48);
-    let has_room_for_entries = count > 0 && length >= HEADER_BYTES as u64 + 4 * count;
-    let is_placed = life > 0 && batch_offset > 0 && batch_offset.is_multiple_of(ALIGNMENT as u64);
-    let first = long(24);
-    let frame =
-        Frame { group: GroupId(long(16)), term: long(32), indexes: first..first.saturating_add(count) };
-    (has_room_for_entries && is_placed).then_some(frame)
-}
 
 /// Follows what holds up erasing, and searches the files.
 pub struct Erasing {
@@ -65,13 +30,21 @@ pub struct Erasing {
     /// When each group was last in the catalog.
     listed: BTreeMap<GroupId, Micros>,
     looked: Micros,
+    /// The search of each machine's files.
+    searches: BTreeMap<usize, FrameSearch>,
 }
 
 impl Erasing {
     /// For nodes that promise to erase within this time.
     pub fn new(within: Micros) -> Self {
-        let (machines_held, groups_held, listed) = Default::default();
-        Self { within, machines_held, groups_held, listed, looked: 0 }
+        Self {
+            within,
+            machines_held: BTreeMap::new(),
+            groups_held: BTreeMap::new(),
+            listed: BTreeMap::new(),
+            looked: 0,
+            searches: BTreeMap::new(),
+        }
     }
 
     /// Notes the reasons that hold now.
@@ -99,18 +72,19 @@ impl Erasing {
 
     /// Searches the logs of all running nodes. Returns whether a dead change is left whose time is not over yet.
     pub fn search(
-        &self,
+        &mut self,
         cluster: &Cluster<'_>,
         oracle: &Oracle,
         marks: &mut Marks,
     ) -> Result<bool, Violation> {
         let mut is_waiting = false;
         for number in cluster.look.keys() {
-            let mut found = Vec::new();
-            cluster.world.machines[*number].files.visit_contents(Path::new(LOG_DIRECTORY), |path, bytes| {
-                let dead = frames_in(bytes).filter_map(|frame| self.first_death(oracle, &frame));
-                found.extend(dead.map(|death| (path.to_owned(), death)));
-            });
+            let files = &cluster.world.machines[*number].files;
+            let frames = self.searches.entry(*number).or_default().run(files, Path::new(LOG_DIRECTORY));
+            let found: Vec<_> = frames
+                .into_iter()
+                .filter_map(|(path, frame)| Some((path, self.first_death(oracle, &frame)?)))
+                .collect();
             for (path, Death { group, index, at }) in &found {
                 let held =
                     self.machines_held.get(number).into_iter().chain(self.groups_held.get(group)).max();
@@ -168,28 +142,4 @@ fn is_catching_up(cluster: &Cluster<'_>, group: GroupId) -> bool {
         || cluster.members(group).filter_map(|(_, member)| Some((member.last, member.published.as_ref()?)));
     let cut = states().filter_map(|(_, state)| state.cut_index()).max();
     states().any(|(last, state)| state.is_importing || last.map(|last| last.index) < cut)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use watertable_core::model::id::Position;
-    use watertable_log::{Log, MemoryFiles, Options, Writing};
-
-    use super::*;
-
-    #[test]
-    fn the_search_finds_exactly_the_frames_of_entries_that_a_real_log_has_written() {
-        let files = MemoryFiles::new();
-        let options = Options { writing: Writing::Inline, ..Options::default() };
-        let log = Log::open(Arc::new(files.clone()), LOG_DIRECTORY, options).unwrap();
-        let entries = (0..3).map(|index| (Position::new(2, index), vec![7; 5_000].into()));
-        log.save_vote(GroupId(9), "vote".into(), Box::new(drop));
-        log.append(GroupId(9), entries.collect(), Box::new(drop));
-        log.trim(GroupId(9), Position::new(2, 1), Box::new(drop));
-        let mut found = Vec::new();
-        files.visit_contents(Path::new(LOG_DIRECTORY), |_, bytes| found.extend(frames_in(bytes)));
-        assert_eq!(found, [Frame { group: GroupId(9), term: 2, indexes: 0..3 }]);
-    }
 }

@@ -82,7 +82,12 @@ impl Observer {
     }
 
     /// Searches the logs' files now. Returns whether they hold a dead change whose time is not over yet.
-    pub fn search_logs(&self, world: &World, oracle: &Oracle, marks: &mut Marks) -> Result<bool, Violation> {
+    pub fn search_logs(
+        &mut self,
+        world: &World,
+        oracle: &Oracle,
+        marks: &mut Marks,
+    ) -> Result<bool, Violation> {
         let look = Self::look(world);
         Cluster::of(world, &look).map_or(Ok(true), |cluster| self.erasing.search(&cluster, oracle, marks))
     }

@@ -160,7 +160,7 @@ fn keys_of(machine: &Machine, table: &TableName) -> Vec<Bytes> {
 /// The segments of a lane, oldest first.
 fn segments_of(files: &MemoryFiles, lane: &str) -> Vec<PathBuf> {
     let mut paths = Vec::new();
-    files.visit_contents(&Path::new(LOG_DIRECTORY).join(lane), |path, _| paths.push(path.to_owned()));
+    files.visit_contents(&Path::new(LOG_DIRECTORY).join(lane), |path, _, _| paths.push(path.to_owned()));
     paths.dedup();
     paths
 }

@@ -72,7 +72,7 @@ impl Fixture {
     fn on_disk(&self, group: GroupId) -> Vec<u64> {
         let start = format!("<secret {}:", group.0);
         let mut found = BTreeSet::new();
-        self.disk.visit_contents(Path::new("/log"), |_, bytes| {
+        self.disk.visit_contents(Path::new("/log"), |_, _, bytes| {
             for rest in String::from_utf8_lossy(bytes).split(&start).skip(1) {
                 found.extend(rest.split_once('>').and_then(|(index, _)| index.parse::<u64>().ok()));
             }

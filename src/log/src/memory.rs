@@ -192,9 +192,9 @@ impl MemoryFiles {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Calls `visit` with the path and each stretch of written pages of every file below `dir`. The pages between the
-    /// stretches are zeros. This looks from outside the experiment: it meets no fault, and counts as no read.
-    pub fn visit_contents(&self, dir: &Path, mut visit: impl FnMut(&Path, &[u8])) {
+    /// Calls `visit` with the path, the offset and the bytes of each stretch of written pages of every file below `dir`. The pages
+    /// between the stretches are zeros. This looks from outside the experiment: it meets no fault, and counts as no read.
+    pub fn visit_contents(&self, dir: &Path, mut visit: impl FnMut(&Path, u64, &[u8])) {
         let disk = lock(&self.disk);
         let mut stretch = Vec::new();
         for (path, inode) in disk.names.iter().filter(|(path, _)| path.starts_with(dir)) {
@@ -202,7 +202,8 @@ impl MemoryFiles {
             for (number, page) in &inode.live.pages {
                 stretch.extend_from_slice(&page[..]);
                 if !inode.live.pages.contains_key(&(number + 1)) {
-                    visit(path, &stretch);
+                    let end = (number + 1) * PAGE_BYTES as u64;
+                    visit(path, end - stretch.len() as u64, &stretch);
                     stretch.clear();
                 }
             }
