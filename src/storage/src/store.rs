@@ -5,6 +5,7 @@
 //! readers as long as the mark exists. After a crash the mark is still there, and opening the store empties the range
 //! before anything reads it.
 
+mod claims;
 mod probe;
 mod readable;
 mod repair;
@@ -22,7 +23,7 @@ use watertable_core::{
     partition::{Batch, Span, View, Visit},
 };
 
-use self::salvage::Salvage;
+use self::{claims::Claims, salvage::Salvage};
 use super::{
     Error, Items, ItemsView, Reclaimed, Repair, Trouble,
     batch::Writes,
@@ -84,6 +85,7 @@ pub(super) struct Store {
     garbage: AtomicU64,
     /// How many removals are deleting items. Their space is reclaimed when all have finished.
     removals: AtomicUsize,
+    finishing: Claims,
 }
 
 impl Store {
@@ -108,6 +110,7 @@ impl Store {
             marks_flushed: AtomicU64::default(),
             garbage,
             removals: AtomicUsize::default(),
+            finishing: Claims::default(),
         })
     }
 
@@ -410,6 +413,7 @@ impl Items for Store {
     }
 
     fn remove_finish(&self, groups: &[GroupId], is_urgent: &dyn Fn() -> bool) -> Result<(), Error> {
+        let _claim = self.finishing.claim(groups);
         let hidden = self.shown().clone();
         let begun = || groups.iter().filter_map(|group| Some((*group, hidden.of(*group)?)));
         if begun().next().is_none() {

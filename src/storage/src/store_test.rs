@@ -276,6 +276,37 @@ fn a_removal_that_ends_late_leaves_the_items_of_a_later_import() {
 }
 
 #[test]
+fn a_removal_that_is_under_way_leaves_the_items_of_an_overlapping_import() {
+    let subject = Subject::new(Engine::Fjall);
+    let items = &*subject.items;
+    let (parent, child) = (GroupId(1), GroupId(2));
+    items
+        .commit(Batch { group: parent, state: value(1), writes: vec![(key(0, 0), Some(value(1)))] })
+        .unwrap();
+    items.remove_begin(parent, &[(key(0, 0), Some(key(2, 0)))]).unwrap();
+
+    let (begin, begun) = std::sync::mpsc::sync_channel(1);
+    let (end, ended) = std::sync::mpsc::sync_channel(1);
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            begun.recv().unwrap();
+            items.import_begin(child, &[(key(1, 0), Some(key(2, 0)))]).unwrap();
+            items.import_chunk(child, &[(key(1, 5), value(3))]).unwrap();
+            items.import_finish(child, value(1)).unwrap();
+            end.send(()).unwrap();
+        });
+        // The removal asks this between its writes. The import must not be able to use that pause.
+        let pause = || {
+            let _ = begin.try_send(());
+            let _ = ended.recv_timeout(std::time::Duration::from_millis(500));
+            true
+        };
+        items.remove_finish(&[parent], &pause).unwrap();
+    });
+    assert_eq!(all(&*items.view().unwrap()), [(key(1, 5), value(3))]);
+}
+
+#[test]
 fn memory_does_what_a_map_does() {
     history(Engine::Memory, 300, 60);
 }

@@ -1,0 +1,45 @@
+//! Lets only one thread at a time finish the removal of a group.
+//!
+//! An import finishes the removals that overlap it. A second thread that still deleted items for such a removal would then delete the
+//! imported ones.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Condvar, Mutex, PoisonError},
+};
+
+use watertable_core::model::id::GroupId;
+
+/// The groups whose removals some thread is finishing.
+#[derive(Default)]
+pub(super) struct Claims {
+    claimed: Mutex<BTreeSet<GroupId>>,
+    released: Condvar,
+}
+
+/// Releases its groups when it is dropped.
+pub(super) struct Claim<'a> {
+    claims: &'a Claims,
+    groups: &'a [GroupId],
+}
+
+impl Claims {
+    /// Waits until no other thread has any of these groups.
+    pub(super) fn claim<'a>(&'a self, groups: &'a [GroupId]) -> Claim<'a> {
+        let claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_taken = |claimed: &mut BTreeSet<GroupId>| groups.iter().any(|group| claimed.contains(group));
+        let mut claimed = self.released.wait_while(claimed, is_taken).unwrap_or_else(PoisonError::into_inner);
+        claimed.extend(groups);
+        Claim { claims: self, groups }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut claimed = self.claims.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        for group in self.groups {
+            claimed.remove(group);
+        }
+        self.claims.released.notify_all();
+    }
+}
