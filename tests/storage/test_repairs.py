@@ -6,6 +6,7 @@ import json
 import pytest
 from damage import (
     BadDisk,
+    damage_item,
     damage_items,
     fill,
     find_in_log,
@@ -58,6 +59,28 @@ def test_three_bad_blocks_on_three_nodes_lose_nothing(tmp_path, store):
         wait_until_well(nodes[0])
         wait_for_copies(nodes, "orders", newer + written[1:])
         assert not any(metric(node, "storage_damaged") for node in nodes)
+
+
+def test_three_nodes_that_all_await_their_repair_serve_every_item(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes, contextlib.ExitStack() as repairs:
+        written = fill(nodes, "orders")
+        stored = nodes[0].db.scan(TableName="orders")["Items"]
+        damaged = [stored[60], stored[150], stored[240]]
+        disks = [BadDisk(node) for node in nodes]
+        with stopped(*nodes):
+            for node, disk, item in zip(nodes, disks, damaged, strict=True):
+                damage_item(node, item)
+                repairs.enter_context(disk.holding_repairs())
+
+        for node in nodes:
+            for consistent in (False, True):
+                page = without_retries(node).scan(TableName="orders", ConsistentRead=consistent)
+                assert (page["Items"], "LastEvaluatedKey" in page) == (stored, False)
+        marked = {item["id"]["S"]: mark(nodes[0], "orders", item) for item in damaged}
+        assert not any(metric(node, "storage_repairs_total") for node in nodes)
+
+        repairs.close()
+        wait_for_copies(nodes, "orders", [marked.get(item["id"]["S"], item) for item in written])
 
 
 @pytest.mark.parametrize("fault", ["flipped bit", "bad sector"])

@@ -74,13 +74,16 @@ pub struct Page {
     pub count: usize,
     /// How many items were evaluated.
     pub scanned: usize,
-    /// Present if a limit ended the page: the stored key of the last item evaluated. It may be the last of the range.
+    /// Present if a limit or damage ended the page: the stored key of the last item evaluated. It may be the last of the range.
     pub last_key: Option<Bytes>,
     /// Total size of the items evaluated, by DynamoDB's rules: read units are computed from it.
     pub bytes: usize,
     /// The cost of fetching the items of index entries, if read eventually consistently.
     #[serde(default)]
     pub fetched: Units,
+    /// Whether the page has ended before its limits, because the replica cannot read what follows. Another replica may have the rest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_at_damage: bool,
 }
 
 /// An item that was found.
@@ -149,6 +152,17 @@ pub fn page<V: View + ?Sized>(
 }
 
 impl Page {
+    /// Appends the page that continues this one.
+    pub fn append(&mut self, next: Self) {
+        self.items.extend(next.items);
+        self.count += next.count;
+        self.scanned += next.scanned;
+        self.bytes += next.bytes;
+        self.fetched += next.fetched;
+        self.last_key = next.last_key;
+        self.ends_at_damage = next.ends_at_damage;
+    }
+
     /// Evaluates an item, or the entry of an index, of which `whole` is the item; returns how many encoded bytes it adds to
     /// the page.
     fn evaluate(&mut self, stored: &[u8], whole: Option<&[u8]>, select: &Select) -> Result<usize, Corrupt> {

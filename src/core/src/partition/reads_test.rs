@@ -159,6 +159,7 @@ fn expected(evaluated: &[Item], select: &Select) -> Page {
         last_key: None,
         bytes: evaluated.iter().map(Item::size).sum(),
         fetched: Units::ZERO,
+        ends_at_damage: false,
     }
 }
 

@@ -39,6 +39,8 @@ pub(super) struct GroupView<'a> {
     pub published_index: Option<u64>,
     /// Whether this member is transferring its leadership.
     pub is_transferring: bool,
+    /// Whether damage has just made a request fail that only the leader can serve, and the repair may still succeed.
+    pub has_failed_on_damage: bool,
     /// Whether the rate limit allows a transfer to the preferred leader.
     pub may_rebalance: bool,
     pub is_alive: &'a dyn Fn(NodeId) -> bool,
@@ -71,7 +73,7 @@ pub(super) enum TransferReason {
     DiskStalled,
     /// This node does not reach a member that the other one reaches.
     LinkCut,
-    /// This node cannot read some of the group's data, and the other one can.
+    /// This node cannot read some of the group's data, and the other one probably can.
     Damaged,
     /// The other node is the preferred leader.
     Rebalance,
@@ -161,7 +163,7 @@ impl GroupTracker {
         if status.damaged.contains(&me)
             && leader_for > HANDOVER_DELAY
             && !view.is_transferring
-            && let Some(to) = others().find(|other| view.may_take_over(*other))
+            && let Some(to) = view.successor_of_damaged_leader()
         {
             self.leader_since = now;
             return Some(Action::TransferLeader { to, reason: TransferReason::Damaged });
@@ -212,12 +214,23 @@ impl GroupTracker {
 }
 
 impl GroupView<'_> {
-    /// Whether a voter could lead now, and could read all its data.
+    /// A voter that can read all its data. If all voters are damaged, they are most likely damaged in different items. So they take
+    /// turns for as long as requests fail.
+    fn successor_of_damaged_leader(&self) -> Option<NodeId> {
+        let voters = || self.status.voters.iter().copied();
+        let later = voters().filter(|other| *other > self.me);
+        let earlier = voters().filter(|other| *other < self.me);
+        let in_turn: Vec<NodeId> = later.chain(earlier).filter(|other| self.may_take_over(*other)).collect();
+        let intact = in_turn.iter().find(|other| !self.status.damaged.contains(other));
+        intact.or(in_turn.first().filter(|_| self.has_failed_on_damage)).copied()
+    }
+
+    /// Whether a voter could lead now.
     fn may_take_over(&self, other: NodeId) -> bool {
         let is_well =
             (self.is_alive)(other) && !(self.is_full)(other) && self.impairments.can_lead(other, self.status);
         // Under load, an entry is always on its way.
-        is_well && self.status.is_caught_up(other, 1) && !self.status.damaged.contains(&other)
+        is_well && self.status.is_caught_up(other, 1)
     }
 
     /// Whether this member leads a group in which full disks leave no majority that accepts entries.
@@ -248,6 +261,7 @@ mod tests {
             catalog_synced_at: Some(Instant::now() + Duration::from_secs(3600)),
             published_index: status.last_index,
             is_transferring: false,
+            has_failed_on_damage: false,
             may_rebalance: true,
             is_alive: &|_| true,
             is_full: &|_| false,
@@ -286,6 +300,18 @@ mod tests {
         assert_eq!(action(&[1, 2], &[1, 2, 3]), Some(handover));
         assert_eq!(action(&[1, 2, 3], &[1, 2, 3]), Some(Action::Sleep));
         assert_eq!(action(&[2], &[2, 1, 3]), Some(Action::Sleep));
+    }
+
+    #[test]
+    fn damaged_replicas_lead_in_turn_while_requests_fail() {
+        let successor = |me: u64, damaged: &[u64]| {
+            let matched = [(1, at(500)), (2, at(500)), (3, at(500))];
+            let status = Status { damaged: nodes(damaged), ..leader(&[1, 2, 3], 500, &matched) };
+            let view = GroupView { me: NodeId(me), has_failed_on_damage: true, ..view_of(&status, &[]) };
+            view.successor_of_damaged_leader().map(|node| node.0)
+        };
+        assert_eq!([1, 2, 3].map(|me| successor(me, &[1, 2, 3])), [Some(2), Some(3), Some(1)]);
+        assert_eq!(successor(1, &[1, 2]), Some(3));
     }
 
     fn caught_up() -> Status {

@@ -87,6 +87,11 @@ pub(super) fn report(node: &Node) -> RepairReport {
     }
 }
 
+/// Whether the repair of the node's items has failed so often that no replica seems to have them.
+pub(crate) fn is_item_repair_stuck(node: &Node) -> bool {
+    node.shared.repairs.state().item_failures >= FAILURES_MAX
+}
+
 /// Starts the tasks that look for damage and repair it.
 pub(super) fn start(node: &Node, interval: Duration) {
     node.spawn("damage", watch(node.clone(), interval));

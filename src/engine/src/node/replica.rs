@@ -105,6 +105,7 @@ pub(super) struct ReplicaLoop {
     queue: Queue<ReplicaRequest>,
     served_term: Arc<AtomicU64>,
     is_quorum_disk_full: Arc<AtomicBool>,
+    has_failed_on_damage: Arc<AtomicBool>,
     table_changed: Arc<Notify>,
     stop: watch::Receiver<bool>,
     /// Requests taken from the queue, but not evaluated yet.
@@ -168,6 +169,7 @@ impl ReplicaLoop {
             readers: readers.clone(),
             snapshots_in_transfer: Arc::default(),
             is_quorum_disk_full: is_cramped.clone(),
+            has_failed_on_damage: Arc::default(),
             is_used: AtomicBool::new(true),
             forwarded: Default::default(),
             table_changed: Arc::default(),
@@ -192,6 +194,7 @@ impl ReplicaLoop {
             queue: receiver,
             served_term,
             is_quorum_disk_full: is_cramped,
+            has_failed_on_damage: replica.has_failed_on_damage.clone(),
             table_changed: replica.table_changed.clone(),
             stop: stopped,
             backlog: VecDeque::new(),

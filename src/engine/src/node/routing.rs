@@ -15,6 +15,7 @@ pub(super) mod attempts;
 pub(super) mod broadcast;
 mod call;
 pub(super) mod catalog;
+mod damaged_pages;
 mod dictionary;
 pub(super) mod items;
 pub(super) mod leaders;

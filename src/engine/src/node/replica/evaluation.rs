@@ -16,7 +16,7 @@ use super::{
     dedup::{EntryCache, WriteResult},
     handle::{PendingResponse, ReplicaRequest},
 };
-use crate::node::{Error, archive::partitions::lacks_first_base};
+use crate::node::{Error, archive::partitions::lacks_first_base, error::ItemsError};
 
 /// The longest that the loop evaluates writes without yielding: other tasks must run, heartbeats among them.
 const EVALUATION_MAX: Duration = Duration::from_millis(5);
@@ -119,8 +119,18 @@ impl ReplicaLoop {
             }
             Ok(Evaluation::Unchanged { output }) => Ok(output),
             Ok(Evaluation::Rejected(rejected)) => Err(rejected.into()),
-            Err(error) => Err(Error::unreadable_items(error).or_unavailable()),
+            Err(error) => Err(self.on_unreadable(error)),
         }
+    }
+
+    /// Returns the error for a write whose item cannot be read. A retry may find another leader.
+    fn on_unreadable(&self, error: impl ItemsError) -> Error {
+        let error = Error::unreadable_items(error);
+        if error == Error::Damaged {
+            self.has_failed_on_damage.store(true, Ordering::Release);
+            self.group.wake(); // sleeping groups are checked only rarely
+        }
+        error.or_unavailable()
     }
 
     /// Evaluates a step of a transaction, and adds its changes to the entry.
@@ -138,7 +148,7 @@ impl ReplicaLoop {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
         let effect = evaluate_step(&self.overlay.over(&*self.context.items), step, step_context);
-        let effect = effect.map_err(|error| Error::unreadable_items(error).or_unavailable())?;
+        let effect = effect.map_err(|error| self.on_unreadable(error))?;
         // The archive may have all of this log already, but would get the parts in other partitions. A repeated commit has
         // no effect, and gets its response.
         if let TransactionStep::Commit { writes, .. } = step
@@ -172,7 +182,7 @@ impl ReplicaLoop {
         indexes: &Indexes,
     ) -> Result<Option<CollectionResize>, Error> {
         let resized = CollectionResize::measure(change, indexes, &self.overlay.over(&*self.context.items));
-        let resized = resized.map_err(|error| Error::unreadable_items(error).or_unavailable())?;
+        let resized = resized.map_err(|error| self.on_unreadable(error))?;
         Ok(resized.filter(|_| self.context.catalog.borrow().format >= format::COLLECTIONS))
     }
 

@@ -130,6 +130,8 @@ pub(crate) struct Replica {
     /// Whether full disks leave the group without a majority. A write might then neither commit nor fail, and block the
     /// entry that frees space.
     pub is_quorum_disk_full: Arc<AtomicBool>,
+    /// Whether a request that only the leader can serve has met damaged data, since the controller last checked.
+    pub has_failed_on_damage: Arc<AtomicBool>,
     /// Whether the replica was needed since `rest` last checked.
     pub is_used: AtomicBool,
     /// Notifies the loop that its table has changed in the catalog.

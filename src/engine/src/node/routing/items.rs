@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 use watertable_core::{
     catalog::Table,
@@ -31,6 +31,7 @@ use watertable_storage::Items;
 
 use super::{
     attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW, caller_deadline},
+    damaged_pages,
     page_round::PageRound,
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
@@ -177,16 +178,23 @@ impl PartitionRequest for ItemPageRequest {
                 };
                 let read = read.clone();
                 let short = node.read_short(replica.table, move |items| read(items, short_limits)).await?;
-                let short = short.map_err(Error::unreadable_items)?;
-                if short.last_key.is_none()
-                    || short.scanned >= limits.items_max
-                    || short.bytes >= limits.bytes_max
+                // The long read deals with errors.
+                if let Ok(short) = short
+                    && (short.last_key.is_none()
+                        || short.scanned >= limits.items_max
+                        || short.bytes >= limits.bytes_max)
                 {
                     return Ok(short);
                 }
             }
-            let page = node.read_page(replica.table, move |items| read(items, limits)).await?;
-            page.map_err(Error::unreadable_items)
+            let read_to_damage = move |items: &dyn Items| match read(items, limits)
+                .map_err(Error::unreadable_items)
+            {
+                Err(Error::Damaged) => damaged_pages::shorter_page(limits, |limits| read(items, limits).ok())
+                    .ok_or(Error::Damaged),
+                page => page,
+            };
+            node.read_page(replica.table, read_to_damage).await?
         };
         replica.read_items(&[], page).await
     }
@@ -445,15 +453,10 @@ impl Node {
                 if has_overshot {
                     break; // read it again, alone and with exactly the room that is left
                 }
-                page.items.extend(read.items);
-                page.count += read.count;
-                page.scanned += read.scanned;
-                page.bytes += read.bytes;
-                page.fetched += read.fetched;
                 next += 1;
                 empty_partitions = if read.scanned == 0 { empty_partitions + 1 } else { 0 };
-                if read.last_key.is_some() {
-                    page.last_key = read.last_key;
+                page.append(read);
+                if page.last_key.is_some() {
                     return Ok(page);
                 }
             }
@@ -468,6 +471,14 @@ impl Node {
         read: &ItemPageRequest,
     ) -> Result<Page, Error> {
         let (from, _) = range;
-        self.send_by_key(key_of(from), ItemPageRequest { range: range.clone(), limits, ..read.clone() }).await
+        let request = || ItemPageRequest { range: range.clone(), limits, ..read.clone() };
+        let mut page = self.send_by_key(key_of(from), request()).await?;
+        while page.ends_at_damage
+            && let Some(rest) = damaged_pages::rest_of(&request(), &page)
+        {
+            let reading: BoxFuture<'_, _> = Box::pin(self.send_by_key(key_of(from), rest));
+            page.append(reading.await?);
+        }
+        Ok(page)
     }
 }

@@ -1,6 +1,6 @@
 //! Requests to a partition: picks the replica, on this node or another, and retries.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
@@ -52,7 +52,12 @@ pub(crate) trait PartitionRequest: Request {
 pub(super) async fn execute<R: PartitionRequest>(node: &Node, group: GroupId, request: R) -> ResultOf<R> {
     let missing = || Error::unavailable(format!("node {} runs no replica of the partition", node.id()));
     let replica = node.replica(group).ok_or_else(missing)?;
+    let needs_leader = request.read_from() == ReadFrom::Leader;
     let result = request.handle(node, &replica).await;
+    if needs_leader && matches!(result, Err(Error::Damaged)) {
+        replica.has_failed_on_damage.store(true, Ordering::Release);
+        replica.group.wake(); // sleeping groups are checked only rarely
+    }
     if R::IS_READ {
         replica.load.record();
         replica.ensure_running()?;
