@@ -1,11 +1,13 @@
 """The archive lacks a part of a long stream. Every reader reports that, and goes on when the part is back."""
 
 import json
+import re
 import time
 
 import boto3
 import botocore.config
 import pytest
+from botocore.exceptions import ClientError
 from harness.holes import MISSING, ArchivingNode
 from harness.nodes import until
 from harness.served import fails, items
@@ -52,6 +54,11 @@ def incident(request, tmp_path):
 
 def versions_of(records):
     return [int(record["newImage"]["version"]) for record in records]
+
+
+def without_retries(node):
+    config = botocore.config.Config(retries={"total_max_attempts": 1})
+    return boto3.client("dynamodbstreams", endpoint_url=node.url, config=config)
 
 
 def printed(output):
@@ -112,8 +119,7 @@ def test_a_reader_fails_at_the_hole_and_gets_every_record_afterwards(incident, c
 
 def test_get_records_fails_at_the_hole_and_its_iterator_stays_valid(incident):
     node = incident.node
-    config = botocore.config.Config(retries={"total_max_attempts": 1})
-    streams = boto3.client("dynamodbstreams", endpoint_url=node.url, config=config)
+    streams = without_retries(node)
     arn = node.describe("users")["LatestStreamArn"]
     [shard] = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
     start = streams.get_shard_iterator(StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
@@ -165,3 +171,25 @@ def test_a_range_after_the_chunk_that_follows_a_hole_can_be_undone(incident):
         node.run("undo", "users", "--from", incident.before[2], "--yes")
         assert node.scan("users", ConsistentRead=True) == items(*USERS, version="1")
         node.fails_at_hole("undo", "users", "--from", incident.before[0])
+
+
+def test_the_error_names_the_lost_object_also_for_a_reader_that_begins_within_it(tmp_path):
+    with ArchivingNode(tmp_path) as node:
+        stream = ["--stream", "NEW_IMAGE", "--retention", "30d"]
+        node.run("table", "create", "users", "--key", "id:S", "--partitions", 1, *stream)
+        for item in items(*map(str, range(20))):
+            written_ms = int(time.time() * 1000)
+            node.db.put_item(TableName="users", Item=item)
+        node.wait_until_archived(written_ms)
+        node.wait_until_offloaded("users")
+        arn = node.describe("users")["LatestStreamArn"]
+        [shard] = node.streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
+        start = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+        first = node.streams.get_shard_iterator(**start)["ShardIterator"]
+        within = node.streams.get_records(ShardIterator=first, Limit=19)["NextShardIterator"]
+
+        lost = node.chunks()[-1]
+        with node.without(lost), pytest.raises(ClientError, match=MISSING) as failure:
+            without_retries(node).get_records(ShardIterator=within)
+        [pattern] = re.findall(r"/log/([\d-]+\*)", str(failure.value))
+        assert list(lost.parent.glob(pattern)) == [lost]

@@ -58,8 +58,8 @@ impl Auditor<'_> {
         let stored = self.list_chunks(&place, holding).await?;
         let listed: Vec<ChunkName> = stored.iter().map(|(name, _)| *name).collect();
         for part in holding.spans.iter().flat_map(|span| holes(&listed, *span)) {
-            if let Part::Log { first, last, .. } = part {
-                note(place.missing_chunk(first, last), part, FlawKind::Missing);
+            if let Part::Log { last, .. } = part {
+                note(place.missing_chunk(last), part, FlawKind::Missing);
             }
         }
         let needed = stored.into_iter().filter(|(name, _)| {

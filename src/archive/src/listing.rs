@@ -25,7 +25,7 @@ pub async fn chunks_of(
     loop {
         match chain(&listed, span, &is_enough) {
             Ok(chain) => return Ok(chain),
-            Err((first, last)) if is_all => return Err(Error::Missing(place.missing_chunk(first, last))),
+            Err((_, last)) if is_all => return Err(Error::Missing(place.missing_chunk(last))),
             Err(_) => {}
         }
         let after =

@@ -62,9 +62,9 @@ impl Place {
         format!("{}/log/{index:016}", self.0)
     }
 
-    /// The path of a chunk of which only the entries are known.
-    pub fn missing_chunk(&self, first: u64, last: u64) -> String {
-        format!("{}/log/{last:016}-{first}-*", self.0)
+    /// The pattern for the path of a chunk that ends with this entry. Its first entry is unknown to a reader that begins within it.
+    pub fn missing_chunk(&self, last: u64) -> String {
+        format!("{}/log/{last:016}-*", self.0)
     }
 
     /// The folder of the pages.

@@ -112,7 +112,7 @@ impl<'a> Offloaded<'a> {
         }
         let (mut names, _) = self.list(index).await?;
         let last = names.first().map_or(self.offload.chunked, |next| next.first.saturating_sub(1));
-        let missing = || objects::Error::Missing(self.place.missing_chunk(index, last));
+        let missing = || objects::Error::Missing(self.place.missing_chunk(last));
         let name = find(&names).ok_or_else(missing)?;
         names.truncate(NAMES_MAX);
         let mut listings = listings();
