@@ -55,6 +55,13 @@ test("the plan explains each conflict, and the option puts back the prices of it
     assert.equal(await dialog.getByText("can be resolved").count(), 0);
     assert.deepEqual(await contents(), { quiet: [0, 100], sold: [0, 99], corrected: [3, 100] });
 
+    const kept = dialog.getByLabel("Attributes that keep their present values");
+    await kept.fill("updatedAt, price");
+    await kept.blur();
+    await dialog.getByRole("button", { name: "Put back 1 item", exact: true }).waitFor();
+    await kept.fill("");
+    await kept.blur();
+
     await press(page, "Put back 2 items");
     await shows("Not everything is undone: 2 items left alone.");
     await shows("1 of these by attribute");

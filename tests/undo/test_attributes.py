@@ -52,6 +52,27 @@ def test_prices_come_back_and_sales_are_kept(table):
     assert table.contents() == damaged
 
 
+def test_an_attribute_that_every_write_sets_can_be_kept(table):
+    for id in ("quiet", "sold", "corrected"):
+        table.put(id, price=12, stock=100, updatedAt=1)
+    since = mark()
+    for id in ("quiet", "sold", "corrected"):
+        table.update(id, price=0, updatedAt=2)
+    table.update("sold", stock=99, updatedAt=3)
+    table.update("corrected", price=3, updatedAt=3)
+
+    flags = ["--filter", BAD, "--by-attribute"]
+    assert table.undo(since, *flags) == {"restored": 1, "conflict": 2}
+    assert table.undo(since, *flags, "--keep", "updatedAt", "--yes") == {"restored": 2, "conflict": 1}
+    assert "--keep" in table.report["command"]
+    assert table.listed()["corrected"]["conflict"]["overwrittenAttributes"] == ["price"]
+    assert table.contents() == {
+        "quiet": {"price": 12, "stock": 100, "updatedAt": 1},
+        "sold": {"price": 12, "stock": 99, "updatedAt": 3},
+        "corrected": {"price": 3, "stock": 100, "updatedAt": 3},
+    }
+
+
 def test_the_json_shows_what_became_of_each_conflict(table):
     since = damage(table, "sold", "corrected", "deleted")
     table.update("sold", stock=99)

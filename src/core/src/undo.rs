@@ -17,6 +17,8 @@
 
 mod attributes;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -86,6 +88,8 @@ pub struct Rules {
     pub allows_partial: bool,
     /// Whether conflicts are put back by attribute, where that is possible.
     pub by_attribute: bool,
+    /// The attributes that keep their present values in an item that is put back by attribute.
+    pub kept_attributes: BTreeSet<String>,
     /// Items that have expired by this setting at this time, seconds since 1970, are left alone.
     pub expiry: Option<(Expiry, u64)>,
 }
@@ -119,14 +123,18 @@ pub struct Conflict {
 }
 
 impl Reversal {
-    /// The conflict of an item that had none in the plan, but has been changed to `current` since.
-    pub fn late_conflict(&self, current: Option<Bytes>) -> Result<Conflict, Corrupt> {
+    /// The conflict of an item that had none in the plan, but has been changed to `current` since. `kept`: see [`Rules::kept_attributes`].
+    pub fn late_conflict(
+        &self,
+        current: Option<Bytes>,
+        kept: &BTreeSet<String>,
+    ) -> Result<Conflict, Corrupt> {
         let (Some(before), Some(after), Some(present)) = (&self.before, &self.after, &current) else {
             return Ok(Conflict { current, ..Conflict::default() });
         };
         let mut alterations = Alterations::default();
         alterations.add(before, after)?;
-        let attributes = alterations.remaining();
+        let attributes = alterations.remaining(kept);
         let mut is_overwritten = false;
         for attribute in &attributes {
             is_overwritten |= attribute.is_overwritten_in(present)?;
@@ -426,7 +434,7 @@ impl Ledger {
         let (Some(alterations), Some(current)) = (&trail.alterations, &trail.current) else {
             return Ok(Outcome::Conflict);
         };
-        let attributes = alterations.remaining();
+        let attributes = alterations.remaining(&self.rules.kept_attributes);
         if attributes.iter().any(|attribute| attribute.is_interleaved) {
             return Ok(Outcome::Conflict);
         }
@@ -458,7 +466,7 @@ impl Ledger {
         let is_conflict = judgement.whole == Outcome::Conflict;
         let is_resolvable = is_conflict && self.is_resolvable(&judgement)?;
         let Trail { before, after, changes, transaction, current, alterations, .. } = judgement.trail;
-        let attributes = || alterations.map(|alterations| alterations.remaining()).unwrap_or_default();
+        let attributes = || alterations.unwrap_or_default().remaining(&self.rules.kept_attributes);
         let conflict = is_conflict.then(|| Conflict { current, attributes: attributes(), is_resolvable });
         Ok((
             transaction,

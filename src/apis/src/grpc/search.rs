@@ -67,6 +67,7 @@ pub(super) async fn undo(caller: &Guarded, request: v1::UndoRequest, writes: boo
         allows_partial: request.partial_transactions,
         allows_expired: request.expired,
         by_attribute: request.by_attribute,
+        kept_attributes: request.kept_attributes.into_iter().collect(),
         writes,
     };
     let reports = ReceiverStream::new(undo::begin(caller, request).await?);

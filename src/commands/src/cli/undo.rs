@@ -81,6 +81,10 @@ pub(super) struct Arguments {
     /// attributes must still have the value that those changes left.
     #[arg(long)]
     by_attribute: bool,
+    /// With --by-attribute: an attribute that every write sets, such as updatedAt. In an item with a later change, this
+    /// attribute keeps its present value, and causes no conflict. Can be repeated.
+    #[arg(long, value_name = "ATTRIBUTE", requires = "by_attribute")]
+    keep: Vec<String>,
     /// Also put items back if that undoes only part of a transaction. The transaction's other changes are kept.
     #[arg(long)]
     partial_transactions: bool,
@@ -100,6 +104,7 @@ impl Arguments {
         let (from, to) = (format_rfc3339(self.from), format_rfc3339(to_ms));
         let mut words = vec![format!("watertable undo {} --from {from} --to {to}", self.table)];
         words.extend(self.selection.words());
+        words.extend(self.keep.iter().map(|attribute| quoted("keep", attribute)));
         words.push(quoted("endpoint", &global.endpoint.join(",")));
         words.extend(global.ca.iter().map(|path| quoted("ca", &path.to_string_lossy())));
         let flags = [
@@ -127,6 +132,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         partial_transactions: arguments.partial_transactions,
         expired: arguments.expired,
         by_attribute: arguments.by_attribute,
+        kept_attributes: arguments.keep.clone(),
     };
     let mut undo =
         if arguments.yes { client.undo(&request).await? } else { client.plan_undo(&request).await? };

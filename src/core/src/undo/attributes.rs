@@ -1,6 +1,6 @@
 //! Follows the top-level attributes that the selected changes of an item have altered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -68,10 +68,12 @@ impl Alterations {
         Ok(())
     }
 
-    /// The attributes whose selected changes do not cancel each other out.
-    pub(super) fn remaining(&self) -> Vec<AlteredAttribute> {
-        let remains =
-            |attribute: &&AlteredAttribute| attribute.is_interleaved || attribute.before != attribute.after;
+    /// The attributes whose selected changes do not cancel each other out, without those that are to be `kept` as they are.
+    pub(super) fn remaining(&self, kept: &BTreeSet<String>) -> Vec<AlteredAttribute> {
+        let remains = |attribute: &&AlteredAttribute| {
+            let is_altered = attribute.is_interleaved || attribute.before != attribute.after;
+            is_altered && !kept.contains(&attribute.name)
+        };
         self.0.values().filter(remains).cloned().collect()
     }
 }

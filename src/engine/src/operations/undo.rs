@@ -6,7 +6,7 @@ mod listed;
 mod writes;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
@@ -54,6 +54,8 @@ pub struct Request {
     pub allows_partial: bool,
     pub allows_expired: bool,
     pub by_attribute: bool,
+    /// See [`Rules::kept_attributes`].
+    pub kept_attributes: BTreeSet<String>,
     /// False: only the plan is made.
     pub writes: bool,
 }
@@ -136,7 +138,12 @@ pub async fn begin(
     let expiry = search.table().expiry.clone().filter(|_| !request.allows_expired);
     let expiry = expiry
         .map(|(attribute, generation)| (Expiry { attribute, generation, first_hash: 0 }, asked_ms / 1000));
-    let rules = Rules { allows_partial: request.allows_partial, by_attribute: request.by_attribute, expiry };
+    let rules = Rules {
+        allows_partial: request.allows_partial,
+        by_attribute: request.by_attribute,
+        kept_attributes: request.kept_attributes.clone(),
+        expiry,
+    };
     let ledger = Ledger::new(node.scratch(), rules);
     let (reports, receiver) = mpsc::channel(1);
     let writer = Writer {
@@ -145,6 +152,7 @@ pub async fn begin(
         target,
         allows_partial: request.allows_partial,
         by_attribute: request.by_attribute,
+        kept_attributes: request.kept_attributes.clone(),
     };
     let undo = Undo {
         caller: caller.clone(),

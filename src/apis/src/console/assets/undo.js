@@ -1,7 +1,7 @@
 // Undoes selected changes: shows the node's plan, and then what has become of the items.
 
 import { callLines } from "./cluster.js";
-import { checkbox, openForm } from "./dialog.js";
+import { checkbox, field, input, openForm } from "./dialog.js";
 import { badge, count, el, moment, plural, problem, tell, update } from "./dom.js";
 import { summary } from "./stream.js";
 import { itemFrom, keyText } from "./value.js";
@@ -154,6 +154,12 @@ async function follow(reports, area) {
 export function openUndo(streamArn, tableName, selected, onBegin) {
     const [area, selection] = [el("div.undo"), { ...selected }];
     const byAttribute = checkbox("undo-by-attribute", "Put back single attributes of items that have later changes");
+    const kept = input("undo-kept", { disabled: true });
+    const keptField = field(
+        "Attributes that keep their present values",
+        kept,
+        "Name the attributes that every write sets, such as updatedAt. Separate the names with commas.",
+    );
     const partial = checkbox("undo-partial", "Also undo parts of transactions");
     const expired = checkbox("undo-expired", "Also put back items that expire again");
     let running = new AbortController();
@@ -161,10 +167,13 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
     const begin = (operation) => {
         running.abort();
         running = new AbortController();
+        kept.disabled = !byAttribute.box.checked;
+        const keptNames = kept.value.split(",").map((name) => name.trim()).filter(Boolean);
         const request = {
             streamArn,
             selection,
             byAttribute: byAttribute.box.checked,
+            keptAttributes: kept.disabled ? [] : keptNames,
             partialTransactions: partial.box.checked,
             expired: expired.box.checked,
         };
@@ -216,7 +225,8 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
         "The undo overwrites or deletes the items to put back, and keeps all other items. ",
         "Triggers and consumers get its writes as new changes. A second undo can take those writes back.",
     );
-    const options = el("div", { onchange: plan }, byAttribute.element, partial.element, expired.element, note);
+    const choices = [byAttribute.element, keptField, partial.element, expired.element];
+    const options = el("div", { onchange: plan }, ...choices, note);
     const { dialog, action } = openForm(`Undo changes of ${tableName}`, [area, options], {
         submit: "Put back",
         wide: true,

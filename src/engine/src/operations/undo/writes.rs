@@ -1,7 +1,7 @@
 //! The writes of an undo: puts and deletions of its caller, on the condition that the whole item is as it was left. An
 //! item that is put back by attribute gets an update, on the condition that those attributes are as they were left.
 
-use std::sync::OnceLock;
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -40,6 +40,7 @@ pub(super) struct Writer {
     pub target: Target,
     pub allows_partial: bool,
     pub by_attribute: bool,
+    pub kept_attributes: BTreeSet<String>,
 }
 
 impl Writer {
@@ -178,10 +179,14 @@ impl Writer {
         current: Option<Bytes>,
         is_transaction: bool,
     ) -> Result<Option<Write>, Error> {
-        let conflict = item.late_conflict(current).map_err(corrupt)?;
+        let conflict = item.late_conflict(current, &self.kept_attributes).map_err(corrupt)?;
         let mut write = None;
         item.outcome = Outcome::Conflict;
-        if self.by_attribute && conflict.is_resolvable {
+        let is_resolved = self.by_attribute && conflict.is_resolvable;
+        if is_resolved && conflict.attributes.is_empty() {
+            // The selected changes have altered only attributes that are kept.
+            item.outcome = Outcome::Unchanged;
+        } else if is_resolved {
             let caller = self.transacting.get().filter(|_| is_transaction).unwrap_or(&self.caller);
             match self.update_of(item, &conflict, Some(caller)) {
                 Ok(update) => {
