@@ -179,3 +179,29 @@ def test_an_option_that_names_a_table_as_the_destination_does_is_refused(node, p
     table = Table(node, {"id": "a", "email": "private"})
     flags = ["--to", postgres.url, "--until-idle", "--omit", f"{table}_copy.email"]
     assert "as the destination does" in node.run("sink", f"{table}={table}_copy", *flags, code=2)
+
+
+def test_a_name_without_its_nul_replaces_no_other_attribute(node, postgres):
+    digits = Decimal("1." + "23" * 18)
+    table = Table(node, {"id": "a", "id\0": "shadow", "n": digits, "\0n": 2, "n\0": 3})
+    table.sink(postgres, "--replace-nul", "")
+    assert postgres.items(table) == [{"id": "a", "id_": "shadow", "n": digits, "n_": 2, "n__": 3}]
+    table.verify(postgres)
+
+
+def test_a_new_copy_renames_the_columns_of_the_key(node, postgres):
+    table = Table(node, {"a": "x", "b": 1, "c": "y"}, keys=[("a", "S"), ("b", "N")])
+    table.sink(postgres, "--column", "c:text")
+    table.sink(postgres, "--rename", "a=b", "--rename", "b=a", "--column", "c:text", "--copy-again")
+    assert postgres.sql(f"SELECT a, b, c FROM {table}") == [(1, "x", "y")]
+    table.sink(postgres, "--rename", "a=c", "--rename", "c=a", "--column", "a:text", "--copy-again")
+    assert postgres.sql(f"SELECT a, b, c FROM {table}") == [("y", 1, "x")]
+    table.verify(postgres)
+
+
+@pytest.mark.parametrize("value", [1234, True])
+def test_a_value_that_only_looks_like_base64_is_no_binary_data(node, postgres, value):
+    table = Table(node, {"id": "a", "data": value}, {"id": "b", "data": b"1"}, {"id": "c", "data": None}, {"id": "d"})
+    assert "neither binary data nor Base64" in table.sink(postgres, "--column", "data:bytea", code=1)
+    table.sink(postgres, "--column", "data:bytea", "--null-on-mismatch")
+    assert postgres.sql(f"SELECT data FROM {table} ORDER BY id") == [(None,), (b"1",), (None,), (None,)]

@@ -174,7 +174,7 @@ impl Converter {
             }
         };
         let body = match &self.selection.nul_replacement {
-            Some(replacement) => body.map(|json| shape::replace_nuls(json, replacement)),
+            Some(replacement) => body.map(|json| shape::replace_nuls(json, replacement)).transpose()?,
             None => body,
         };
         Ok(Some(Change {

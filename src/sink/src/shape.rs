@@ -1,6 +1,7 @@
 //! Gives items the shape that the destination is to have: leaves attributes out, renames them, and replaces NULs.
 
 use bytes::Bytes;
+use serde_json::{Map, Value};
 use watertable_core::{
     model::{Corrupt, Item, codec},
     stream::Record,
@@ -57,21 +58,42 @@ pub(crate) fn record(selection: &Selection, record: &Record) -> Result<Record, C
 }
 
 /// JSON with a text in place of each NUL, in strings and in names.
-pub(crate) fn replace_nuls(json: String, replacement: &str) -> String {
-    const NUL: &str = r"\u0000";
-    if !json.contains(NUL) {
-        return json;
+pub(crate) fn replace_nuls(json: String, replacement: &str) -> Result<String, Corrupt> {
+    if !json.contains(r"\u0000") {
+        return Ok(json);
     }
-    let quoted = serde_json::to_string(replacement).expect("a text serializes");
-    let escaped = &quoted[1..quoted.len() - 1];
-    // An escaped backslash may be followed by the text "u0000".
-    let parts: Vec<String> = json.split(r"\\").map(|part| part.replace(NUL, escaped)).collect();
-    parts.join(r"\\")
+    let value =
+        serde_json::from_str(&json).map_err(|_| Corrupt { what: "the JSON of an item", offset: 0 })?;
+    Ok(without_nuls(value, replacement).to_string())
+}
+
+fn without_nuls(value: Value, replacement: &str) -> Value {
+    match value {
+        Value::String(text) => text.replace('\0', replacement).into(),
+        Value::Array(elements) => {
+            elements.into_iter().map(|element| without_nuls(element, replacement)).collect()
+        }
+        Value::Object(members) => {
+            let (renamed, others): (Vec<_>, Vec<_>) =
+                members.into_iter().partition(|(name, _)| name.contains('\0'));
+            let mut replaced = Map::new();
+            for (name, member) in others.into_iter().chain(renamed) {
+                let mut name = name.replace('\0', replacement);
+                // No attribute may take the place of another.
+                while replaced.contains_key(&name) {
+                    name.push('_');
+                }
+                replaced.insert(name, without_nuls(member, replacement));
+            }
+            replaced.into()
+        }
+        other => other,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
     use watertable_core::model::{AttributeName, AttributeValue};
 
     use super::*;
@@ -108,7 +130,8 @@ mod tests {
     #[test]
     fn only_a_real_nul_is_replaced() {
         let original = json!({ "a\0": ["\0\0", "\\u0000", "\\\0"] });
-        let replaced: Value = serde_json::from_str(&replace_nuls(original.to_string(), "\"")).unwrap();
+        let replaced: Value =
+            serde_json::from_str(&replace_nuls(original.to_string(), "\"").unwrap()).unwrap();
         assert_eq!(replaced, json!({ "a\"": ["\"\"", "\\u0000", "\\\""] }));
     }
 }

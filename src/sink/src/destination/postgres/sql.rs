@@ -74,6 +74,7 @@ fn lifted(row: &str, column: &Column, cast_function: Option<&str>) -> String {
     const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$";
     let json = format!("({row}.item -> {})", literal(&column.name));
     let text = format!("({row}.item ->> {})", literal(&column.name));
+    let is_string = format!("jsonb_typeof({json}) = 'string'");
     let kind = column.kind();
     let cast = |text: &str| match cast_function {
         Some(function) => format!("{function}({text}, NULL::{kind})"),
@@ -82,10 +83,14 @@ fn lifted(row: &str, column: &Column, cast_function: Option<&str>) -> String {
     match kind {
         "jsonb" => json,
         "text" => text,
+        // The texts of 1234 and of true are valid Base64, too.
         "bytea" if cast_function.is_some() => {
-            format!("CASE WHEN {text} ~ '{BASE64}' THEN decode({text}, 'base64') END")
+            format!("CASE WHEN {is_string} AND {text} ~ '{BASE64}' THEN decode({text}, 'base64') END")
         }
-        "bytea" => format!("decode({text}, 'base64')"),
+        "bytea" => {
+            let error = format!("('neither binary data nor Base64: ' || {text})::integer::text");
+            format!("decode(CASE WHEN {is_string} THEN {text} ELSE {error} END, 'base64')")
+        }
         "timestamptz" | "date" => {
             let has_digits = |most: u8| {
                 format!("jsonb_typeof({json}) = 'number' AND {text} ~ '^-?[0-9]{{1,{most}}}([.]|$)'")
@@ -123,7 +128,7 @@ pub(super) struct Statements {
     pub some_keys: String,
     /// Reads the keys and the items that are given.
     pub select: String,
-    /// Reads all keys.
+    /// Reads all keys. The row is called `mirror`.
     pub keys: String,
     /// The condition that the row `mirror` has the key `given`.
     matches: String,
@@ -212,6 +217,7 @@ pub(super) const COLUMN_NAMES: &str =
 
 /// Gives a mirror the columns of a new copy. The mirror has all columns of `before`.
 pub(super) fn alter_columns(relation: &str, before: &Table, after: &Table) -> String {
+    let renamed_keys = rename_keys(before, after);
     let [before, after] = [before, after].map(|table| &table.selection.columns);
     let mut changes = Vec::new();
     for old in before {
@@ -225,11 +231,27 @@ pub(super) fn alter_columns(relation: &str, before: &Table, after: &Table) -> St
             Some(_) => {}
         }
     }
+    // A key may get the name of a column that is dropped, and give up the name of one that is added.
+    changes.extend(renamed_keys);
     let is_new = |column: &&Column| before.iter().all(|old| old.name != column.name);
     for column in after.iter().filter(is_new) {
         changes.push(format!("ADD {} {}", identifier(&column.name), column.kind()));
     }
     changes.iter().map(|change| format!("ALTER TABLE {relation} {change}; ")).collect()
+}
+
+/// The clauses of `ALTER TABLE` that give the key columns their new names.
+fn rename_keys(before: &Table, after: &Table) -> Vec<String> {
+    let mut first_steps = Vec::new();
+    let mut second_steps = Vec::new();
+    for (at, ((old, _), (new, _))) in key_columns(before).into_iter().zip(key_columns(after)).enumerate() {
+        if old != new {
+            // The two keys may swap their names.
+            first_steps.push(format!("RENAME {} TO watertable_key_{at}", identifier(old)));
+            second_steps.push(format!("RENAME watertable_key_{at} TO {}", identifier(new)));
+        }
+    }
+    [first_steps, second_steps].concat()
 }
 
 /// The keys that a new copy has brought so far. The table exists only within the copy's transaction.
