@@ -36,6 +36,7 @@ mod shape;
 mod source;
 mod status;
 mod verify;
+mod violators;
 mod writer;
 
 use watertable_client as client;

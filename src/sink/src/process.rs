@@ -26,6 +26,7 @@ use crate::{
     retry::{Passes, Schedule},
     session::{Session, SessionEnd},
     source,
+    violators::Violators,
 };
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -56,6 +57,7 @@ pub(crate) struct Process<'a> {
     pub progress_ids: RefCell<BTreeMap<usize, String>>,
     pub passes: Mutex<Passes>,
     pub schedule: RefCell<Schedule>,
+    violators: RefCell<Violators>,
     /// Whether this process only asks for the failures to be tried again, and ends once any process has done that.
     pub is_retry: bool,
 }
@@ -145,6 +147,7 @@ impl<'a> Process<'a> {
             progress_ids: RefCell::default(),
             passes: Mutex::default(),
             schedule: RefCell::default(),
+            violators: RefCell::default(),
             is_retry: false,
             options,
         })
@@ -242,7 +245,13 @@ impl<'a> Process<'a> {
     }
 
     fn context<'b>(&'b self, tables: &'b [Table]) -> Context<'b> {
-        Context { options: &self.options, tables, process: &self.id, copies_again: self.copies_again.get() }
+        Context {
+            options: &self.options,
+            tables,
+            process: &self.id,
+            copies_again: self.copies_again.get(),
+            violators: &self.violators,
+        }
     }
 
     async fn session(&self, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<SessionEnd, Error> {
