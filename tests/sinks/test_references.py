@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 from accidents import blocked_inserts, empty, refusing_all
-from conftest import Table, numbered
+from conftest import Table, numbered, problem_with
 from harness.nodes import until
 from harness.served import new_name
 
@@ -22,8 +22,8 @@ class Shop:
         self.sink()
         postgres.sql(f"ALTER TABLE {self.orders} ADD FOREIGN KEY (customer) REFERENCES {self.customers} {CASCADE}")
 
-    def sink(self, *flags, code=0):
-        return self.node.run("sink", *self.words, "--until-idle", *flags, code=code)
+    def sink(self, *flags):
+        return self.node.run("sink", *self.words, "--until-idle", *flags)
 
 
 @pytest.mark.parametrize("is_new_copy", [False, True])
@@ -56,48 +56,23 @@ def test_a_retry_that_violates_a_reference_does_not_stop_the_sink(node, postgres
     assert "name them all" in shop.orders.retry(postgres, code=2)
 
 
-def test_an_order_without_its_customer_waits_in_the_failure_table(node, postgres):
+def test_a_sink_waits_for_the_customer_of_an_order_and_deletes_nothing_meanwhile(node, postgres, start):
     shop = Shop(node, postgres)
-    shop.orders.put({"id": "orphan", "customer": "cy"}, {"id": "second", "customer": "bob"}, {"id": "anonymous"})
-    assert "foreign key" in shop.sink(code=1)
+    notes = new_name()
+    postgres.sql(f"CREATE TABLE {notes} (id text REFERENCES {shop.orders} {CASCADE})")
+    postgres.sql(f"INSERT INTO {notes} VALUES ('first')")
+    shop.orders.put({"id": "first", "customer": "cy"})
+    shop.customers.delete(id="ann")
+    assert "foreign key" in node.run("sink", *shop.words, "--until-idle", *shop.orders.on_failure, code=1)
 
-    shop.sink(*shop.orders.on_failure)
-    assert shop.orders.failed_ids() == ["orphan"]
-    assert postgres.sql(f"SELECT id FROM {shop.orders} ORDER BY id") == [("anonymous",), ("first",), ("second",)]
-
+    sink = start([node], *shop.words, *shop.orders.on_failure)
+    assert problem_with(sink, "once the items satisfy this constraint")["phase"] == "WAITING"
     shop.customers.put({"id": "cy"})
-    shop.sink(*shop.orders.on_failure)
+    sink.reaches("FOLLOWING")
+    assert shop.customers.is_mirrored(postgres)
     assert shop.orders.is_mirrored(postgres)
-    assert shop.orders.failed_ids() == []
-
-
-def test_the_deletion_of_a_row_that_the_user_refers_to_waits_in_the_failure_table(node, postgres):
-    table, notes = Table(node, {"id": "a"}, {"id": "b"}), new_name()
-    table.sink(postgres)
-    postgres.sql(f"CREATE TABLE {notes} (about text REFERENCES {table} DEFERRABLE INITIALLY DEFERRED)")
-    postgres.sql(f"INSERT INTO {notes} VALUES ('a')")
-    table.delete(id="a")
-    table.delete(id="b")
-    table.sink(postgres, *table.on_failure)
-    assert (postgres.items(table), table.failed_ids()) == ([{"id": "a"}], ["a"])
-
-    postgres.sql(f"DELETE FROM {notes}")
-    table.retry(postgres)
-    assert (postgres.items(table), table.failed_ids()) == ([], [])
-
-
-def test_a_running_sink_sets_aside_only_the_duplicates_of_a_unique_value(node, postgres, start):
-    table = Table(node, {"id": "old", "n": 1})
-    flags = ["--column", "n:integer", *table.on_failure]
-    table.sink(postgres, *flags)
-    postgres.sql(f"ALTER TABLE {table} ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
-    table.put({"id": "copy", "n": 1}, {"id": "twin1", "n": 2}, {"id": "twin2", "n": 2}, {"id": "fine", "n": 3})
-    start([node], table, "--to", postgres.url, *flags).reaches("FOLLOWING")
-    assert postgres.sql(f"SELECT n FROM {table} ORDER BY n") == [(1,), (2,), (3,)]
-    assert table.failed_ids() in (["copy", "twin1"], ["copy", "twin2"])
-
-    table.put({"id": "copy", "n": 4}, {"id": "twin2", "n": 5})
-    until("the mirror has all items", lambda: table.is_mirrored(postgres), seconds=30)
+    assert postgres.sql(f"SELECT id FROM {notes}") == [("first",)]
+    assert [table["changes"] for table in sink.reports()[-1]["tables"]] == [2, 1], "repeated writes count once"
 
 
 def test_a_mirror_that_is_emptied_while_the_sink_deletes_elsewhere_is_filled_again(node, postgres, start):

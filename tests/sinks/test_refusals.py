@@ -208,6 +208,14 @@ def test_a_retry_does_not_wait_for_a_broken_destination(node, postgres):
         assert "in a row" in table.retry(postgres, code=1)
 
 
+def test_a_retry_with_the_failure_table_of_another_sink_reports_no_success(node, postgres):
+    table, other = Table(node, {"id": "a", "text": "\0"}), Table(node)
+    for each in (table, other):
+        each.sink(postgres, *each.on_failure)
+    said = node.run("sink", "retry", table, "--to", postgres.url, *other.on_failure, code=2)
+    assert f"has --on-failure table:{table}-failures" in said
+
+
 def test_a_retry_begins_no_sink(node, postgres):
     table = Table(node, {"id": "a"})
     assert "has no sink" in table.retry(postgres, code=1)

@@ -183,9 +183,12 @@ def test_an_option_that_names_a_table_as_the_destination_does_is_refused(node, p
 
 def test_a_name_without_its_nul_replaces_no_other_attribute(node, postgres):
     digits = Decimal("1." + "23" * 18)
-    table = Table(node, {"id": "a", "id\0": "shadow", "n": digits, "\0n": 2, "n\0": 3})
+    kept = {"id": "a", "n": digits, "map": {"$serde_json::private::Number": "text"}}
+    table = Table(node, kept | {"id\0": "shadow", "\0n": 2, "n\0": 3})
     table.sink(postgres, "--replace-nul", "")
-    assert postgres.items(table) == [{"id": "a", "id_": "shadow", "n": digits, "n_": 2, "n__": 3}]
+    assert postgres.items(table) == [kept | {"id_": "shadow", "n_": 2, "n__": 3}]
+    table.put({"id": "a", "id\0": "shadow"})
+    table.sink(postgres, "--replace-nul", "")
     table.verify(postgres)
 
 
@@ -202,6 +205,6 @@ def test_a_new_copy_renames_the_columns_of_the_key(node, postgres):
 @pytest.mark.parametrize("value", [1234, True])
 def test_a_value_that_only_looks_like_base64_is_no_binary_data(node, postgres, value):
     table = Table(node, {"id": "a", "data": value}, {"id": "b", "data": b"1"}, {"id": "c", "data": None}, {"id": "d"})
-    assert "neither binary data nor Base64" in table.sink(postgres, "--column", "data:bytea", code=1)
+    assert "invalid input syntax for type bytea" in table.sink(postgres, "--column", "data:bytea", code=1)
     table.sink(postgres, "--column", "data:bytea", "--null-on-mismatch")
     assert postgres.sql(f"SELECT data FROM {table} ORDER BY id") == [(None,), (b"1",), (None,), (None,)]

@@ -4,7 +4,7 @@ mod nats;
 mod opensearch;
 mod postgres;
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use futures::stream::LocalBoxStream;
@@ -14,7 +14,6 @@ use crate::{
     change::{Change, Key},
     definition::Table,
     progress::Progress,
-    violators::Violators,
 };
 
 /// What a session connects for.
@@ -26,8 +25,6 @@ pub(crate) struct Context<'a> {
     pub process: &'a str,
     /// Whether the saved progress is to be discarded.
     pub copies_again: bool,
-    /// The changes that have made the commit of the last session fail.
-    pub violators: &'a RefCell<Violators>,
 }
 
 /// A change that the destination will never take as it is.

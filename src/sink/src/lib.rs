@@ -36,7 +36,6 @@ mod shape;
 mod source;
 mod status;
 mod verify;
-mod violators;
 mod writer;
 
 use watertable_client as client;
@@ -56,6 +55,9 @@ pub enum Error {
     /// A person must decide.
     #[error("{0}")]
     Stopped(String),
+    /// The destination's rows together violate a constraint. No single item is at fault, so none can be set aside.
+    #[error("{0}")]
+    Violated(String),
     /// It may work later.
     #[error("{0}")]
     Unavailable(String),

@@ -26,7 +26,6 @@ use crate::{
     retry::{Passes, Schedule},
     session::{Session, SessionEnd},
     source,
-    violators::Violators,
 };
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -57,7 +56,6 @@ pub(crate) struct Process<'a> {
     pub progress_ids: RefCell<BTreeMap<usize, String>>,
     pub passes: Mutex<Passes>,
     pub schedule: RefCell<Schedule>,
-    violators: RefCell<Violators>,
     /// Whether this process only asks for the failures to be tried again, and ends once any process has done that.
     pub is_retry: bool,
 }
@@ -101,7 +99,14 @@ pub fn retry_failures<'a>(
         for (failures, (_, selection)) in all().zip(&mut process.options.tables) {
             selection.clone_from(&failures.progress.expected_table().selection);
             // Without the right to read the failures, nothing could be said of the result.
-            failures.count_keys().await?;
+            let count = failures.count_keys().await?;
+            let other_table =
+                failures.progress.failure_table.as_ref().filter(|saved| *saved != failure_table);
+            if let (0, Some(other_table)) = (count, other_table) {
+                return Err(Error::Invalid(format!(
+                    "table {failure_table} has no items of this sink, which has --on-failure table:{other_table}"
+                )));
+            }
             failures.request_retry().await?;
         }
         if process.run(stop).await? == End::Interrupted {
@@ -147,7 +152,6 @@ impl<'a> Process<'a> {
             progress_ids: RefCell::default(),
             passes: Mutex::default(),
             schedule: RefCell::default(),
-            violators: RefCell::default(),
             is_retry: false,
             options,
         })
@@ -173,7 +177,7 @@ impl<'a> Process<'a> {
                 Ok(SessionEnd::Again) => continue,
                 Ok(SessionEnd::Refusing(why)) if self.is_retry => {
                     return Err(Error::Stopped(format!(
-                        "the retry is left to the sink, which would say: {why}"
+                        "nothing was retried. The sink does that when it can go on: {why}"
                     )));
                 }
                 Ok(SessionEnd::Refusing(why)) => {
@@ -182,7 +186,7 @@ impl<'a> Process<'a> {
                     (why, REFUSING_DELAY_MAX.min(delay * 2))
                 }
                 Err(Error::Unavailable(why)) => (why, RETRY_DELAY),
-                Err(Error::Stopped(why))
+                Err(Error::Stopped(why) | Error::Violated(why))
                     if !self.is_retry && self.passes.lock().await.abandon_if_retrying() =>
                 {
                     (
@@ -190,9 +194,18 @@ impl<'a> Process<'a> {
                         RETRY_DELAY,
                     )
                 }
+                // To leave out a row could set off a cascade, or let a duplicate take the place of the original.
+                Err(Error::Violated(why))
+                    if self.options.failure_table.is_some() && !self.options.until_idle =>
+                {
+                    let why = format!("{why}. The sink goes on once the items satisfy this constraint");
+                    (why, REFUSING_DELAY_MAX.min(delay * 2))
+                }
                 Err(error) => return Err(error),
             };
-            delay = next_delay;
+            // A session that has caught up has left the last problem behind.
+            let has_caught_up = self.status.borrow().phase == Phase::Following;
+            delay = if has_caught_up { RETRY_DELAY } else { next_delay };
             self.show(Phase::Waiting, Some(problem));
             if timeout(delay, stop.as_mut()).await.is_ok() {
                 return Ok(End::Interrupted);
@@ -245,13 +258,7 @@ impl<'a> Process<'a> {
     }
 
     fn context<'b>(&'b self, tables: &'b [Table]) -> Context<'b> {
-        Context {
-            options: &self.options,
-            tables,
-            process: &self.id,
-            copies_again: self.copies_again.get(),
-            violators: &self.violators,
-        }
+        Context { options: &self.options, tables, process: &self.id, copies_again: self.copies_again.get() }
     }
 
     async fn session(&self, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<SessionEnd, Error> {

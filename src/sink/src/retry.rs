@@ -123,8 +123,8 @@ impl Passes {
         None
     }
 
-    /// Ends all passes for good if a retry may be why a session has failed, and returns whether it may. PostgreSQL runs deferred
-    /// triggers only at the commit, where it does not say which row is at fault.
+    /// Ends all passes for good if a retry may be why a session has failed, and returns whether it may. PostgreSQL checks deferred
+    /// constraints only at the commit, where it does not say which row is at fault.
     pub(crate) fn abandon_if_retrying(&mut self) -> bool {
         self.is_denied |= self.is_retrying;
         std::mem::take(&mut self.is_retrying)

@@ -1,13 +1,18 @@
 //! Gives items the shape that the destination is to have: leaves attributes out, renames them, and replaces NULs.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::value::{RawValue, to_raw_value};
 use watertable_core::{
     model::{Corrupt, Item, codec},
     stream::Record,
 };
 
 use crate::{Error, Selection, definition::Table};
+
+/// How JSON writes a NUL.
+const NUL: &str = r"\u0000";
 
 /// Errors: the options would leave an item without its key.
 pub(crate) fn check(table: &Table) -> Result<(), Error> {
@@ -59,41 +64,45 @@ pub(crate) fn record(selection: &Selection, record: &Record) -> Result<Record, C
 
 /// JSON with a text in place of each NUL, in strings and in names.
 pub(crate) fn replace_nuls(json: String, replacement: &str) -> Result<String, Corrupt> {
-    if !json.contains(r"\u0000") {
+    if !json.contains(NUL) {
         return Ok(json);
     }
-    let value =
-        serde_json::from_str(&json).map_err(|_| Corrupt { what: "the JSON of an item", offset: 0 })?;
-    Ok(without_nuls(value, replacement).to_string())
+    let replaced = serde_json::from_str(&json).and_then(|value| without_nuls(value, replacement));
+    Ok(replaced.map_err(|_| Corrupt { what: "the JSON of an item", offset: 0 })?.get().to_owned())
 }
 
-fn without_nuls(value: Value, replacement: &str) -> Value {
-    match value {
-        Value::String(text) => text.replace('\0', replacement).into(),
-        Value::Array(elements) => {
-            elements.into_iter().map(|element| without_nuls(element, replacement)).collect()
-        }
-        Value::Object(members) => {
-            let (renamed, others): (Vec<_>, Vec<_>) =
-                members.into_iter().partition(|(name, _)| name.contains('\0'));
-            let mut replaced = Map::new();
-            for (name, member) in others.into_iter().chain(renamed) {
-                let mut name = name.replace('\0', replacement);
-                // No attribute may take the place of another.
-                while replaced.contains_key(&name) {
-                    name.push('_');
-                }
-                replaced.insert(name, without_nuls(member, replacement));
-            }
-            replaced.into()
-        }
-        other => other,
+/// This parses one level at a time, because serde_json's `Value` gives some names of members a meaning of its own.
+fn without_nuls(value: &RawValue, replacement: &str) -> serde_json::Result<Box<RawValue>> {
+    let json = value.get();
+    if !json.contains(NUL) {
+        return Ok(value.to_owned());
     }
+    if json.starts_with('"') {
+        let text: String = serde_json::from_str(json)?;
+        return to_raw_value(&text.replace('\0', replacement));
+    }
+    if json.starts_with('[') {
+        let elements: Vec<&RawValue> = serde_json::from_str(json)?;
+        let replaced = elements.into_iter().map(|element| without_nuls(element, replacement));
+        return to_raw_value(&replaced.collect::<Result<Vec<_>, _>>()?);
+    }
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
+    let (renamed, others): (Vec<_>, Vec<_>) = members.into_iter().partition(|(name, _)| name.contains('\0'));
+    let mut replaced = BTreeMap::new();
+    for (name, member) in others.into_iter().chain(renamed) {
+        let mut name = name.replace('\0', replacement);
+        // No attribute may take the place of another.
+        while replaced.contains_key(&name) {
+            name.push('_');
+        }
+        replaced.insert(name, without_nuls(member, replacement)?);
+    }
+    to_raw_value(&replaced)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
     use watertable_core::model::{AttributeName, AttributeValue};
 
     use super::*;

@@ -47,7 +47,7 @@ pub struct Status {
     pub(crate) resolved_interval: Duration,
 }
 
-/// The state of one table. The counts are of this process, and include what it has repeated.
+/// The state of one table. The counts are of this process.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TableStatus {
@@ -66,6 +66,56 @@ pub struct TableStatus {
     /// When the session last got nearer to a resolved time.
     #[serde(skip)]
     pub(crate) heard: Option<Instant>,
+    #[serde(skip)]
+    pub(crate) repeats: Repeats,
+}
+
+/// One of the counts of a table.
+#[derive(Clone, Copy)]
+pub(crate) enum Count {
+    Copied,
+    Changes,
+    Refused,
+    Nulled,
+}
+
+/// A session begins with what the last one has not committed. That work is counted only once. The arrays are indexed by [`Count`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Repeats {
+    uncommitted: [u64; 4],
+    /// What earlier sessions have counted, and this one has not repeated yet.
+    expected: [u64; 4],
+}
+
+impl Repeats {
+    pub(crate) fn on_session(&mut self) {
+        for (expected, uncommitted) in self.expected.iter_mut().zip(&mut self.uncommitted) {
+            *expected += std::mem::take(uncommitted);
+        }
+    }
+
+    pub(crate) fn on_committed(&mut self, is_caught_up: bool) {
+        self.uncommitted.fill(0);
+        if is_caught_up {
+            self.expected.fill(0);
+        }
+    }
+}
+
+impl TableStatus {
+    pub(crate) fn add(&mut self, count: Count, amount: u64) {
+        let at = count as usize;
+        let repeated = amount.min(self.repeats.expected[at]);
+        self.repeats.expected[at] -= repeated;
+        self.repeats.uncommitted[at] += amount;
+        let shown = match count {
+            Count::Copied => &mut self.copied,
+            Count::Changes => &mut self.changes,
+            Count::Refused => &mut self.refused,
+            Count::Nulled => &mut self.nulled,
+        };
+        *shown += amount - repeated;
+    }
 }
 
 impl Status {

@@ -61,6 +61,8 @@ pub struct Comparison {
     pub is_cut_short: bool,
     /// Whether no sink has brought the mirror up to date meanwhile.
     pub is_behind: bool,
+    /// Whether the comparison is waiting for the sink to catch up.
+    pub is_waiting: bool,
 }
 
 /// Stands for an item, whatever the order of its members; `None` for no item.
@@ -79,6 +81,7 @@ struct Verifier<'a> {
     converter: Converter,
     suspects: Vec<Key>,
     found: Comparison,
+    on_progress: &'a dyn Fn(&Comparison),
 }
 
 /// Compares a table with its mirror, by the options that its sink has saved there.
@@ -117,7 +120,8 @@ async fn compare(
     }
     let converter = Converter::new(address.kind, table, StreamViewType::NewImage)?;
     let found = Comparison { is_behind: stream.is_none(), ..Comparison::default() };
-    let mut verifier = Verifier { client, mirror, table, converter, suspects: Vec::new(), found };
+    let mut verifier =
+        Verifier { client, mirror, table, converter, suspects: Vec::new(), found, on_progress };
     let mut pages = pin!(client.scan_all(name, Scan { consistent: true, ..Scan::default() }));
     while !verifier.found.is_cut_short
         && let Some(page) = pages.try_next().await?
@@ -181,7 +185,9 @@ impl Verifier<'_> {
             if self.found.is_behind || keys.is_empty() { None } else { Some(self.subscribe().await?) };
         let wanted = self.read_table(&keys).await?;
         if changes.is_some() {
-            self.found.is_behind = !self.reaches(self.present_ms().await?).await?;
+            let present_ms = self.present_ms().await?;
+            self.found.is_behind = !self.reaches(present_ms).await?;
+            self.found.is_waiting = false;
         }
         let mut differing = BTreeSet::new();
         for keys in keys.chunks(KEYS_MAX) {
@@ -231,7 +237,7 @@ impl Verifier<'_> {
     }
 
     /// Waits until the mirror has reached a time, unless it has no sink.
-    async fn reaches(&self, time_ms: u64) -> Result<bool, Error> {
+    async fn reaches(&mut self, time_ms: u64) -> Result<bool, Error> {
         let began = Instant::now();
         let mut seen = began;
         while self.mirror.progress(self.table).await?.and_then(|it| it.resolved_ms) < Some(time_ms) {
@@ -243,6 +249,10 @@ impl Verifier<'_> {
                 seen = Instant::now();
             } else if seen.elapsed() > STALL {
                 return Ok(false);
+            }
+            if began.elapsed() > STALL && !self.found.is_waiting {
+                self.found.is_waiting = true;
+                (self.on_progress)(&self.found);
             }
             sleep(RESOLVED_INTERVAL).await;
         }

@@ -21,6 +21,7 @@ use crate::{
     retry::Page,
     sentinels::Sentinels,
     source::QUIET,
+    status::Count,
 };
 
 /// Bytes of changes in one write.
@@ -73,6 +74,7 @@ impl<'a> Writer<'a> {
         retries: Vec<Option<Page>>,
     ) -> Self {
         let is_mirror = options.address.kind.is_mirror();
+        status.send_modify(|status| status.tables.iter_mut().for_each(|table| table.repeats.on_session()));
         Self {
             client,
             options,
@@ -165,8 +167,8 @@ impl<'a> Writer<'a> {
         }
         self.write_judged(table, &changes).await?;
         self.status.send_modify(|status| {
-            status.tables[table].copied += copied;
-            status.tables[table].changes += count - copied;
+            status.tables[table].add(Count::Copied, copied);
+            status.tables[table].add(Count::Changes, count - copied);
         });
         Ok(())
     }
@@ -185,7 +187,7 @@ impl<'a> Writer<'a> {
         self.note_activity(true);
         self.has_uncommitted = true;
         self.last_change = Instant::now();
-        self.status.send_modify(|status| status.tables[table].nulled += written.nulled);
+        self.status.send_modify(|status| status.tables[table].add(Count::Nulled, written.nulled));
         if self.is_mirror() {
             let refused: HashSet<&Key> = written.refusals.iter().map(|refusal| &refusal.change.key).collect();
             let accepted = changes.iter().filter(|change| !refused.contains(&change.key));
@@ -266,7 +268,7 @@ impl<'a> Writer<'a> {
                     .await?;
                 self.progress[table].has_failures = true;
                 self.note_activity(true);
-                self.status.send_modify(|status| status.tables[table].refused += 1);
+                self.status.send_modify(|status| status.tables[table].add(Count::Refused, 1));
                 self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
             }
             // A row that others refer to stays as it is, because no retry could bring back what its deletion would delete.
@@ -352,6 +354,9 @@ impl<'a> Writer<'a> {
     async fn commit(&mut self, is_caught_up: bool) -> Result<(), Error> {
         self.destination.commit(&self.progress).await?;
         self.committed.clone_from(&self.progress);
+        self.status.send_modify(|status| {
+            status.tables.iter_mut().for_each(|table| table.repeats.on_committed(is_caught_up))
+        });
         self.has_uncommitted = false;
         self.caught_up = is_caught_up.then(Instant::now);
         Ok(())

@@ -311,7 +311,7 @@ impl Arguments {
 fn error_of(error: sink::Error) -> Error {
     match error {
         sink::Error::Invalid(why) => Error::Invalid(why),
-        sink::Error::Stopped(why) => Error::Negative(why),
+        sink::Error::Stopped(why) | sink::Error::Violated(why) => Error::Negative(why),
         sink::Error::Unavailable(why) => Error::Unavailable(why),
     }
 }
@@ -376,9 +376,7 @@ async fn retry(global: &Global, ends: &Ends, on_failure: &str) -> Result<(), Err
         )));
     }
     if global.output == Output::Table {
-        print_line(
-            "No item that was set aside since this sink's progress began is left in the failure table.",
-        )?;
+        print_line("No item of this sink is left in the failure table.")?;
     }
     Ok(())
 }
@@ -443,11 +441,15 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
     for (table, selection) in ends.tables(&Selection::default())? {
         let bar = progress(global.output, 0, "comparing: {human_pos} items read");
         let compared = sink::verify(&client, &address, &table, selection.target_name.as_ref(), &|compared| {
+            if compared.is_waiting {
+                let advice = "`watertable cluster status` shows whether the sink is blocked";
+                bar.suspend(|| eprintln!("waiting up to two minutes for the sink to catch up. {advice}"));
+            }
             bar.set_position(compared.table_items + compared.mirror_items)
         })
         .await;
         bar.finish_and_clear();
-        let Comparison { table_items, mirror_items, differences, is_cut_short, is_behind } =
+        let Comparison { table_items, mirror_items, differences, is_cut_short, is_behind, .. } =
             compared.map_err(error_of)?;
         if global.output == Output::Json {
             let listed: Vec<_> =
@@ -469,7 +471,7 @@ async fn verify(global: &Global, ends: &Ends) -> Result<(), Error> {
         }
         let at_least = if is_cut_short { "at least " } else { "" };
         let hint = if is_behind {
-            "the mirror is behind, and no sink is updating it. Start the sink and let it catch up. If items still differ, \
+            "no sink is running, so the mirror may only be behind. Start the sink and let it catch up. If items still differ, \
              try those of the --on-failure table again with `sink retry`, or restart the sink with --copy-again to overwrite the mirror"
         } else {
             "if these items are in the --on-failure table, `sink retry` tries them again. Otherwise restart the sink with --copy-again to \

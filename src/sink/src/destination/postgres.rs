@@ -2,7 +2,6 @@
 
 mod certificates;
 mod connection;
-mod constraints;
 mod passfile;
 mod sql;
 mod tls;
@@ -23,7 +22,6 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) use self::connection::Connection;
 use self::{
     connection::cause,
-    constraints::Violation,
     sql::{BroughtKeys, Statements},
 };
 use super::{Context, Destination, Mirror, Refusal, Written};
@@ -32,7 +30,6 @@ use crate::{
     change::{Change, Key},
     definition::Table,
     progress::Progress,
-    violators::Violators,
 };
 
 /// Has the server end the session of a process that hangs, so that its locks are free. The second setting is of version 14.
@@ -48,10 +45,6 @@ pub(super) struct Postgres<'a> {
     is_in_transaction: Cell<bool>,
     /// For each table whose copy overwrites a mirror that has rows.
     brought: RefCell<BTreeMap<usize, BroughtKeys>>,
-    /// The changes that this session refuses, because they have made the commit of the last session fail.
-    violators: RefCell<Violators>,
-    /// Takes the violators for the next session. Absent: the sink has no failure table, so a violation stops it.
-    next_violators: Option<&'a RefCell<Violators>>,
 }
 
 impl<'a> Postgres<'a> {
@@ -60,16 +53,8 @@ impl<'a> Postgres<'a> {
         connection.client.batch_execute(SET_TIMEOUTS).await?;
         let statements =
             context.tables.iter().map(|table| Statements::new(&connection.schema, table)).collect();
-        Ok(Self {
-            connection,
-            tables: context.tables,
-            statements,
-            revisions: RefCell::default(),
-            is_in_transaction: Cell::new(false),
-            brought: RefCell::default(),
-            violators: context.violators.take().into(),
-            next_violators: context.options.failure_table.is_some().then_some(context.violators),
-        })
+        let (revisions, is_in_transaction, brought) = Default::default();
+        Ok(Self { connection, tables: context.tables, statements, revisions, is_in_transaction, brought })
     }
 
     async fn begin(&self) -> Result<(), Error> {
@@ -146,29 +131,6 @@ impl<'a> Postgres<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Checks the deferred constraints while the rows at fault can still be seen. Errors: `Unavailable` if the next session is to
-    /// refuse the changes of those rows.
-    async fn check_constraints(&self, next_violators: &RefCell<Violators>) -> Result<(), Error> {
-        let client = &self.connection.client;
-        let Err(error) = client.batch_execute("SAVEPOINT checked; SET CONSTRAINTS ALL IMMEDIATE").await
-        else {
-            return Ok(());
-        };
-        let Some(violation) = Violation::of(client, &self.statements, &error).await? else {
-            return Err(error.into());
-        };
-        let mut violators = self.violators.take();
-        self.is_in_transaction.set(false);
-        if !violation.roll_back_and_blame(&mut violators).await? {
-            return Err(error.into());
-        }
-        next_violators.replace(violators);
-        Err(Error::Unavailable(format!(
-            "PostgreSQL: {}. The sink begins again without the items at fault",
-            cause(&error)
-        )))
     }
 
     /// The lock of a table does not depend on the name of its mirror, because the progress does not either.
@@ -306,20 +268,17 @@ impl Destination for Postgres<'_> {
         changes: &'a [Change],
     ) -> Result<Written<'a>, Error> {
         let Statements { delete, insert, upsert, refresh, .. } = &self.statements[table];
-        let (allowed, refusals) = self.violators.borrow_mut().sort_out(table, changes);
-        let (mut deleted, kept): (Vec<_>, Vec<_>) =
-            allowed.into_iter().partition(|change| change.body.is_none());
-        deleted.retain(|change| is_storable(&change.key));
-        let (copied, changed): (Vec<_>, Vec<_>) =
-            kept.into_iter().partition(|change| change.time_ms.is_none());
+        let deleted: Vec<_> =
+            changes.iter().filter(|change| change.body.is_none() && is_storable(&change.key)).collect();
+        let items = changes.iter().filter(|change| change.body.is_some());
+        let (copied, changed): (Vec<_>, Vec<_>) = items.clone().partition(|change| change.time_ms.is_none());
         let brought = self.brought.borrow().get(&table).cloned();
         if let Some(brought) = &brought {
-            let items = changes.iter().filter(|change| change.body.is_some());
             let [partition, sort] =
                 key_arrays(items.map(|change| &change.key).filter(|key| is_storable(key)));
             self.connection.client.execute(&brought.insert(), &[&partition, &sort]).await?;
         }
-        let mut written = Written::from(refusals);
+        let mut written = Written::default();
         self.execute(delete, &deleted, &mut written).await?;
         self.execute(upsert, &changed, &mut written).await?;
         self.execute(if brought.is_some() { refresh } else { insert }, &copied, &mut written).await?;
@@ -357,9 +316,6 @@ impl Destination for Postgres<'_> {
 
     async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
         let Connection { client, schema, .. } = &self.connection;
-        if let Some(next_violators) = self.next_violators.filter(|_| self.is_in_transaction.get()) {
-            self.check_constraints(next_violators).await?;
-        }
         self.begin().await?;
         let relations: Vec<_> = self.statements.iter().map(|it| &it.relation).collect();
         let revisions = self.revisions.replace_with(|revisions| revisions.iter().map(|it| it + 1).collect());
@@ -369,9 +325,17 @@ impl Destination for Postgres<'_> {
             return Err(Error::replaced());
         }
         self.is_in_transaction.set(false);
-        client.batch_execute("COMMIT").await?;
-        self.violators.borrow_mut().on_committed();
-        Ok(())
+        client.batch_execute("COMMIT").await.map_err(|error| {
+            // The classes of constraints, and of what a trigger raises.
+            let is_deferred_check = error
+                .code()
+                .is_some_and(|code| ["23", "P0"].iter().any(|class| code.code().starts_with(class)));
+            if is_deferred_check {
+                Error::Violated(format!("PostgreSQL: {}", cause(&error)))
+            } else {
+                error.into()
+            }
+        })
     }
 
     async fn close(&self) -> Result<(), Error> {

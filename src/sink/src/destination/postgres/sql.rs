@@ -88,8 +88,9 @@ fn lifted(row: &str, column: &Column, cast_function: Option<&str>) -> String {
             format!("CASE WHEN {is_string} AND {text} ~ '{BASE64}' THEN decode({text}, 'base64') END")
         }
         "bytea" => {
-            let error = format!("('neither binary data nor Base64: ' || {text})::integer::text");
-            format!("decode(CASE WHEN {is_string} THEN {text} ELSE {error} END, 'base64')")
+            // This cast fails for every text, but not for NULL.
+            let refusal = format!(r"(E'\\-' || {text})::bytea");
+            format!("CASE WHEN {is_string} THEN decode({text}, 'base64') ELSE {refusal} END")
         }
         "timestamptz" | "date" => {
             let has_digits = |most: u8| {
@@ -128,7 +129,7 @@ pub(super) struct Statements {
     pub some_keys: String,
     /// Reads the keys and the items that are given.
     pub select: String,
-    /// Reads all keys. The row is called `mirror`.
+    /// Reads all keys.
     pub keys: String,
     /// The condition that the row `mirror` has the key `given`.
     matches: String,
