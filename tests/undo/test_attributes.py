@@ -238,6 +238,21 @@ def test_a_transaction_is_put_back_by_attribute_as_a_whole_or_not_at_all(table):
     assert first["id"] == second["id"]
 
 
+def test_an_item_in_which_only_kept_attributes_changed_does_not_hold_up_its_transaction(table):
+    table.put("priced", price=12, version=1)
+    table.put("touched", version=1)
+    since = mark()
+    changed = [item("priced", price=0, version=2), item("touched", version=2)]
+    table.node.db.transact_write_items(TransactItems=[{"Put": {"TableName": table.name, "Item": it}} for it in changed])
+    ended = mark()
+    table.update("touched", version=3)
+
+    flags = ["--to", ended, "--by-attribute", "--keep", "version"]
+    assert "except for the attributes of --keep" in table.node.run("undo", table.name, "--from", since, *flags)
+    assert table.undo(since, *flags, "--yes") == {"restored": 1, "unchanged": 1}
+    assert table.contents() == {"priced": {"price": 12, "version": 1}, "touched": {"version": 3}}
+
+
 def test_new_images_stay_hidden(nodes):
     table = Table(nodes[0], "OLD_IMAGE")
     since, ended = damage(table, "a"), mark()

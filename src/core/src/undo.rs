@@ -365,7 +365,9 @@ impl Ledger {
             let Some(transaction) = trail.transaction.filter(|_| !trail.cancels_out()) else { continue };
             let (root, mut group) = self.find(transaction)?;
             group.whole.add(judgement.whole, trail.write_bytes());
-            group.by_attribute.add(judgement.by_attribute, trail.write_bytes());
+            if !self.has_nothing_to_put_back(trail) {
+                group.by_attribute.add(judgement.by_attribute, trail.write_bytes());
+            }
             if self.outcome(&judgement) == Outcome::Restored {
                 self.scratch.put([MEMBER, &root, &self.position[ITEM.len()..]].concat(), Bytes::new())?;
             }
@@ -449,6 +451,13 @@ impl Ledger {
         let would_expire =
             self.rules.expiry.is_some() && self.has_expired(&put_back(&attributes, current)?)?;
         Ok(if would_expire { Outcome::Expired } else { Outcome::Restored })
+    }
+
+    /// Whether the selected changes of a conflict have altered only attributes that are kept.
+    fn has_nothing_to_put_back(&self, trail: &Trail) -> bool {
+        let kept = &self.rules.kept_attributes;
+        !kept.is_empty()
+            && trail.alterations.as_ref().is_some_and(|altered| altered.remaining(kept).is_empty())
     }
 
     fn has_expired(&self, item: &Bytes) -> Result<bool, Corrupt> {

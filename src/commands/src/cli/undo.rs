@@ -326,13 +326,24 @@ impl Printer {
         {
             let label =
                 if outcome == UndoOutcome::Restored && !self.arguments.yes { "to put back" } else { label };
-            print_line(format!("{:>11}  {label:<11}  {meaning}", self.count(outcome)).trim_end())?;
+            let has_exception = outcome == UndoOutcome::Unchanged && !self.arguments.keep.is_empty();
+            let exception = if has_exception { ", except for the attributes of --keep" } else { "" };
+            print_line(format!("{:>11}  {label:<11}  {meaning}{exception}", self.count(outcome)).trim_end())?;
             if outcome == UndoOutcome::Restored {
                 self.print_effects()?;
             }
             if let (UndoOutcome::Conflict, count @ 1..) = (outcome, self.last.resolvable_conflicts) {
                 let how = "can be resolved with --by-attribute: their later changes altered other attributes";
                 print_line(&format!("{:13}{count} of these {how}", ""))?;
+            }
+            if outcome == UndoOutcome::Conflict
+                && self.arguments.by_attribute
+                && self.arguments.keep.is_empty()
+            {
+                print_line(&format!(
+                    "{:13}if every write sets an attribute such as updatedAt, name it with --keep",
+                    ""
+                ))?;
             }
         }
         if self.count(UndoOutcome::Restored) == 0 {
