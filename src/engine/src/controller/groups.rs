@@ -20,7 +20,7 @@ use super::{
     learners,
     voters::MembershipChange,
 };
-use crate::node::{Node, Replica, is_item_repair_stuck};
+use crate::node::{Node, Replica, is_repair_stuck};
 
 /// While this many groups are awake without work, few more are woken. When a node dies or starts, thousands may lack a
 /// leader; all their elections at once would take longer than an election may take, and never end.
@@ -214,7 +214,7 @@ impl GroupController {
             published_index: replica.state.borrow().applied.map(|at| at.index),
             is_transferring: replica.group.is_transferring_leadership(),
             has_failed_on_damage: replica.has_failed_on_damage.swap(false, Ordering::AcqRel)
-                && !is_item_repair_stuck(node),
+                && !is_repair_stuck(node),
             may_rebalance,
             is_alive: &|other| peers.is_alive(other),
             is_full: &|other| if other == node.id() { node.log().is_full() } else { peers.is_full(other) },

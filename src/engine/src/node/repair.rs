@@ -87,9 +87,10 @@ pub(super) fn report(node: &Node) -> RepairReport {
     }
 }
 
-/// Whether the repair of the node's items has failed so often that no replica seems to have them.
-pub(crate) fn is_item_repair_stuck(node: &Node) -> bool {
-    node.shared.repairs.state().item_failures >= FAILURES_MAX
+/// Whether a repair has failed so often that no replica seems to have the damaged data.
+pub(crate) fn is_repair_stuck(node: &Node) -> bool {
+    let state = node.shared.repairs.state();
+    state.item_failures.max(state.log_failures) >= FAILURES_MAX
 }
 
 /// Starts the tasks that look for damage and repair it.
