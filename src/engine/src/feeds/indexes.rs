@@ -45,7 +45,7 @@ use crate::node::{CopyRequest, IndexProgress, Node, Replica};
 const TICK: Duration = Duration::from_secs(1);
 /// How long to wait before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// While a partition is busy, its changes are sent only this often, or when a query waits for them. A round costs each
+/// While a partition is busy, its changes are sent only this often, unless the index is being read. A round costs each
 /// partition of the index a commit, however little it carries.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// It is busy if it has logged this many entries a second, in the last [`BUSY_WINDOW`].
@@ -247,7 +247,7 @@ impl<'a> Feeder<'a> {
             if self.is_over() {
                 return Ok(());
             }
-            let (started, wanted) = (Instant::now(), self.node.indexes_wanted());
+            let started = Instant::now();
             let applied = published.borrow_and_update().applied.map_or(0, |applied| applied.index);
             self.follow(applied).await?;
             let is_whole = self.targets.iter().all(Target::is_whole);
@@ -275,7 +275,7 @@ impl<'a> Feeder<'a> {
             if is_busy && published.borrow().sealed.is_none() && started.elapsed() < BATCH_INTERVAL {
                 // All feeders send at the same moments, so that their entries share syncs and messages.
                 let past = Duration::from_millis(self.node.now_ms() % BATCH_INTERVAL.as_millis() as u64);
-                let _ = timeout(BATCH_INTERVAL - past, wanted).await;
+                let _ = timeout(BATCH_INTERVAL - past, self.node.index_reads().until_read(self.index)).await;
             }
             if self.seen < published.borrow().applied.map_or(0, |applied| applied.index) {
                 continue;

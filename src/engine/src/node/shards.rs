@@ -5,6 +5,7 @@ pub(super) mod coverage;
 pub(super) mod entry_cache;
 mod flushes;
 pub(super) mod follow;
+pub(super) mod index_reads;
 pub(super) mod offload;
 pub(super) mod reader;
 mod recent_chunks;

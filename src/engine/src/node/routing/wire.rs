@@ -44,6 +44,7 @@ use crate::{
             StartScrub,
             digests::{AskForDigests, DigestState, Distrust, GetDigest},
         },
+        shards::index_reads::IndexIsRead,
         shards::search::{Bounds, GetBounds},
     },
     telemetry::{FunctionCall, LoadSample},
@@ -179,6 +180,7 @@ requests! {
         Usage(GetUsage) -> Usage(UsageReport),
         Durable(GetDurable) -> Durable(Vec<GroupId>),
         WakeGroups(WakeGroups) -> Filled(#[serde(skip)] ()),
+        IndexIsRead(IndexIsRead) -> Filled(#[serde(skip)] ()),
         StartScrub(#[serde(skip)] StartScrub) -> Mark(u64),
         Rollovers(GetRollovers) -> Rollovers(BTreeMap<GroupId, Vec<Rollover>>),
     }

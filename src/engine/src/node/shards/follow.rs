@@ -27,6 +27,7 @@ use watertable_core::{
     },
 };
 
+use super::index_reads::IndexReads;
 use crate::node::{
     Error, Node,
     replica::{
@@ -46,8 +47,7 @@ pub(crate) struct IndexFeeds {
     by_source: Mutex<BTreeMap<(GroupId, TableId), IndexProgress>>,
     /// Signals that an index has followed further.
     moved: Notify,
-    /// Notified when a query waits for an index.
-    wanted: Notify,
+    reads: IndexReads,
     /// Signals that a partition led here may have new indexes.
     pub indexes_changed: Notify,
 }
@@ -162,9 +162,9 @@ impl Node {
         )
     }
 
-    /// Returns once a query waits for a global index, at any time after this call.
-    pub(crate) fn indexes_wanted(&self) -> impl Future<Output = ()> {
-        self.shared.index_feeds.wanted.notified()
+    /// Which global indexes are being read.
+    pub(crate) fn index_reads(&self) -> &IndexReads {
+        &self.shared.index_feeds.reads
     }
 
     /// Waits for a global index to follow the changes that the partitions led here have applied, but not long. So the client
@@ -176,7 +176,7 @@ impl Node {
         let led = led.filter_map(|group| self.running_replica(*group)).filter(|replica| replica.is_serving());
         let applied = led.map(|replica| (replica.group.id(), replica.applied_index()));
         let wanted: Vec<(GroupId, u64)> = applied.collect();
-        self.shared.index_feeds.wanted.notify_waiters();
+        self.index_reads().on_read(self, index);
         let settled = async {
             loop {
                 let mut moved = std::pin::pin!(self.shared.index_feeds.moved.notified());
