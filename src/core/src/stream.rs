@@ -29,7 +29,7 @@ mod retention;
 mod shard;
 pub mod token;
 
-pub use arn::{REGION, StreamArn, label_of, table_arn, table_in_arn};
+pub use arn::{REGION, StreamArn, label_of, own_arn, table_arn, table_in_arn};
 pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
 pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
 pub use record::event_id;

@@ -71,7 +71,7 @@ async fn resource(caller: &Guarded, arn: &str) -> Result<Table, Fault> {
             let resource = arn.splitn(6, ':').nth(5).and_then(|resource| resource.strip_prefix("table/"));
             let name = resource.filter(|name| !name.contains('/')).ok_or_else(|| wrong_arn("not a table"))?;
             let name = TableName::parse(name).map_err(|_| wrong_arn("not a table"))?;
-            if table_arn(&name) != arn {
+            if table_arn(&name) != watertable_core::stream::own_arn(arn) {
                 return Err(missing().into());
             }
             name

@@ -1,4 +1,4 @@
-//! ARNs of streams and tables, in the form AWS gives them.
+//! ARNs of streams and tables, in the form AWS gives them. A request may have any partition, region and account in an ARN.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ pub struct StreamArn {
 impl StreamArn {
     /// Parses an ARN; `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
-        let rest = text.strip_prefix(ACCOUNT)?.strip_prefix(":table/")?;
+        let rest = table_in_arn(text)?;
         let (table, label) = rest.split_once("/stream/")?;
         Some(Self { table: TableName::parse(table).ok()?, stream_ms: parse_label(label)? })
     }
@@ -42,7 +42,21 @@ pub fn table_arn(table: &TableName) -> String {
 
 /// The name in the ARN of a table, not validated; `None` if the text is no such ARN.
 pub fn table_in_arn(text: &str) -> Option<&str> {
-    text.strip_prefix(ACCOUNT)?.strip_prefix(":table/")
+    // Most texts are plain names, and this is on the path of every request.
+    if !text.starts_with("arn:") {
+        return None;
+    }
+    let ["arn", partition, "dynamodb", _, _, resource] = *text.splitn(6, ':').collect::<Vec<_>>() else {
+        return None;
+    };
+    resource.strip_prefix("table/").filter(|_| partition.starts_with("aws"))
+}
+
+/// The ARN of a table, or of something below it, with this cluster's partition, region and account. Other texts stay as they are.
+///
+/// Policies are compared with this form, so that no other spelling gets around a denial.
+pub fn own_arn(text: &str) -> String {
+    table_in_arn(text).map_or_else(|| text.to_owned(), |rest| format!("{ACCOUNT}:table/{rest}"))
 }
 
 const LABEL: &str = "%Y-%m-%dT%H:%M:%S%.3f";
@@ -102,6 +116,21 @@ mod tests {
         {
             assert_eq!(StreamArn::parse(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn partition_region_and_account_are_ignored() {
+        let own = "arn:aws:dynamodb:us-east-1:000000000000:table/orders/stream/2015-05-11T21:21:33.291";
+        for start in [
+            "arn:aws:dynamodb:eu-west-1:111122223333",
+            "arn:aws-cn:dynamodb:cn-north-1:0",
+            "arn:aws:dynamodb::",
+        ] {
+            let other = own.replace(ACCOUNT, start);
+            assert_eq!(own_arn(&other), own);
+            assert_eq!(StreamArn::parse(&other).unwrap().to_string(), own);
+        }
+        assert_eq!(table_in_arn("arn:aws:glue:us-east-1:000000000000:table/orders"), None);
     }
 
     proptest! {

@@ -11,7 +11,7 @@ use watertable_core::{
         TableName, TraceParent, Writer,
         id::{CallId, TableId, TriggerId},
     },
-    stream::{StreamArn, table_arn},
+    stream::{StreamArn, own_arn, table_arn},
 };
 use watertable_wire::rpc::Remote;
 
@@ -250,7 +250,7 @@ impl Guarded {
     pub(crate) fn authorize_record(&self, table: &TableName, arn: &str) -> Result<(), Error> {
         self.set_audit_table(table);
         self.set_audit_resource(arn.splitn(3, '/').nth(2).unwrap_or_default().to_owned());
-        self.check(&self.node().catalog(), self.0.rule.action, None, &|| arn.to_owned())
+        self.check(&self.node().catalog(), self.0.rule.action, None, &|| own_arn(arn))
     }
 
     /// Authorizes the operation on a resource, as if that had this policy.

@@ -259,17 +259,16 @@ pub async fn create(caller: &Guarded, table: &str, name: String) -> Result<Backu
 pub(super) fn parse_arn(arn: &str, kind: &str) -> Result<(TableName, Option<RecordId>), Error> {
     let title = kind[..1].to_uppercase() + &kind[1..];
     let malformed = || invalid(format!("Invalid {title} ARN"));
-    let ["arn", partition, service, _, _, resource] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
+    let ["arn", _, _, _, _, resource] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
         return Err(malformed());
     };
     let ["table", table, found, id] = resource.split('/').collect::<Vec<_>>()[..] else {
         return Err(malformed());
     };
     let table = TableName::parse(table).ok().filter(|_| found == kind).ok_or_else(malformed)?;
-    if (partition, service) != ("aws", "dynamodb") {
+    if table_in_arn(arn).is_none() {
         return Err(invalid(format!("Invalid Request: {title}Arn is not valid")));
     }
-    table_in_arn(arn).ok_or_else(|| Error::Denied("Access is denied".to_owned()))?;
     Ok((table, id.parse().ok()))
 }
 

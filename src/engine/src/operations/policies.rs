@@ -6,7 +6,7 @@ use watertable_core::{
     access::{Policy, PolicyKind},
     catalog::{AccessCommand, Catalog, Command, ResourcePolicy},
     model::{TableName, format},
-    stream::{StreamArn, table_in_arn},
+    stream::{StreamArn, own_arn, table_in_arn},
 };
 
 use super::{invalid, tables};
@@ -86,7 +86,7 @@ impl Resource {
             }
         };
         Ok(Self {
-            arn,
+            arn: own_arn(&arn),
             stream_ms,
             policy: table.options.policies.get(&stream_ms).cloned(),
             table: table.name,
