@@ -33,6 +33,7 @@ macro_rules! action {
             ..Parameters::default()
         };
         parameters.check_nesting()?;
+        let parameters = without_unneeded_placeholders(parameters);
         Ok(Action {
             table: given($action.table_name).0.0,
             kind: $kind,
@@ -40,6 +41,13 @@ macro_rules! action {
             shows_rejected: word(&$action.shows_rejected) == "ALL_OLD",
         })
     }};
+}
+
+/// Unlike an operation on one item, an action of a transaction may have placeholders without any expression.
+fn without_unneeded_placeholders(parameters: Parameters) -> Parameters {
+    let has_expression =
+        [&parameters.condition, &parameters.update, &parameters.projection].iter().any(|text| text.is_some());
+    if has_expression { parameters } else { Parameters { names: None, values: None, ..parameters } }
 }
 
 /// Checks that the caller may use the tables of these actions.
@@ -111,7 +119,7 @@ fn get_of(caller: &Guarded, request: TransactGetItem) -> Result<transactions::Ge
     let Get { key, table_name, projection, names: given_names } = given(request.get);
     let parameters =
         Parameters { projection: text(projection), names: names(given_names), ..Parameters::default() };
-    let parsed = parameters::parse(parameters.given(), caller)?;
+    let parsed = parameters::parse(without_unneeded_placeholders(parameters).given(), caller)?;
     Ok(transactions::Get { table: given(table_name).0.0, key: given(key).key()?, parsed })
 }
 

@@ -207,6 +207,11 @@ pub async fn get(
     return_capacity: ReturnCapacity,
 ) -> Result<BatchGetOutput, Error> {
     check_reads(requests.iter().map(|keys| keys.keys.len()))?;
+    // DynamoDB reports this before it looks for the tables.
+    let has_duplicates = |keys: &[Item]| keys.iter().enumerate().any(|(at, key)| keys[..at].contains(key));
+    if requests.iter().any(|request| has_duplicates(&request.keys)) {
+        return Err(invalid("Provided list of item keys contains duplicates"));
+    }
     for keys in &requests {
         admit(caller, Verb::Get, &keys.table, None).await?;
     }
@@ -219,7 +224,7 @@ pub async fn get(
         keys.iter().try_for_each(|key| target.authorize_get(caller, key, &expressions))?;
         target.check_read(&expressions)?;
         let keys = keys.iter().map(|key| target.stored_key(key)).collect::<Result<Vec<_>, _>>()?;
-        if keys.iter().collect::<BTreeSet<_>>().len() < keys.len() || !tables.insert(table.clone()) {
+        if !tables.insert(table.clone()) {
             return Err(invalid("Provided list of item keys contains duplicates"));
         }
         table_reads.push(TableReads {

@@ -16,7 +16,7 @@ use std::fmt::Display;
 
 use watertable_core::{
     model::{self, TableName},
-    stream::{REGION, table_in_arn},
+    stream::table_in_arn,
 };
 use watertable_engine::node::Error;
 
@@ -285,12 +285,8 @@ fn table_faults(text: &str, length: usize) -> Vec<String> {
         return Vec::new();
     }
     if text.starts_with("arn:") {
-        let region = text.split(':').nth(3);
-        return vec![violation(match region {
-            Some(region) if region != REGION => "Invalid AWS region",
-            _ if text.contains("/stream/") || text.contains(":stream/") => "Invalid resource type",
-            _ => ARN_FORMAT,
-        })];
+        let is_stream = text.contains("/stream/") || text.contains(":stream/");
+        return vec![violation(if is_stream { "Invalid resource type" } else { ARN_FORMAT })];
     }
     TableName::faults(text, length).map(|demand| violation(&format!("Member must {demand}"))).collect()
 }

@@ -119,7 +119,7 @@ fn the_arn_of_a_table_is_a_name() {
     };
     let arn = watertable_core::stream::table_arn(&TableName::parse("abc").expect("a name"));
     assert_eq!(fault(&arn), "");
-    assert_eq!(fault(&arn.replace(REGION, "mars-1")), "Invalid AWS region");
+    assert_eq!(fault(&arn.replace("us-east-1", "eu-west-1")), "");
     assert_eq!(fault(&format!("{arn}/stream/2026")), "Invalid resource type");
     assert_eq!(fault(&arn.replace("abc", "a!")), ARN_FORMAT);
 }
