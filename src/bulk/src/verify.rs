@@ -1,7 +1,7 @@
 //! `verify`: checks that the items of a table are the fold of its stream.
 //!
-//! This requires that the stream has been on, with new images, since the table was created, and that no record was
-//! trimmed. The table may be written to during the check: the stream is read, then the table, then the stream again.
+//! The stream must have new images. If it lacks the table's early changes, only the items that have a record are compared.
+//! The table may be written to during the check: the stream is read, then the table, then the stream again.
 //! What the scan saw of a key must be the image that the fold had when the scan began, or the image of a later record.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,17 +12,20 @@ use futures::{TryStreamExt, future::LocalBoxFuture};
 use serde_json::json;
 use tokio::time::Instant;
 use watertable_client::{
-    Client, Delivery, EventName, Record, Scan, SequenceNumber, Start, StreamViewType, Subscription,
+    Client, Code, Delivery, EventName, Record, RecordSelection, Scan, Search, SequenceNumber, Start,
+    StreamViewType, Subscription,
 };
 use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
 
 use super::{
     Error, Global,
+    flags::TableFlag,
     json::Form,
     key,
     output::{Output, counted, print_json, print_line, progress},
     stream,
     tail::CatchUp,
+    time::format_rfc3339,
 };
 
 /// Silence after which the stream counts as read to its end.
@@ -43,9 +46,10 @@ const SHOWN_LETTERS: usize = 200;
 pub struct Arguments {
     /// The name of the table.
     ///
-    /// Its stream must have contained new images since the table was created, and no record may have been trimmed.
-    #[arg(long)]
+    /// Its stream must have new images. If early records are trimmed, only the items that still have a record are compared.
     table: TableName,
+    #[command(flatten)]
+    _table_flag: TableFlag,
 }
 
 /// Compares a table with its stream, and prints the verdict.
@@ -67,6 +71,8 @@ async fn verify(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let arn = stream::arn(&client, table.name.as_str()).await?;
     let mut subscription = client.subscribe(&arn, Start::TrimHorizon, BTreeMap::new()).await?;
     let mut fold = Fold::new(table.key.clone(), view);
+    // This comes after the subscription has begun, so that it knows of every trim before the first record.
+    fold.complete_from_ms = complete_from_ms(&client, &arn).await?.filter(|ms| *ms > table.created_ms);
     let mut catch_up = CatchUp::new(global.timeout);
     while !subscription.caught_up() {
         match catch_up.next(&mut subscription).await? {
@@ -101,6 +107,16 @@ async fn verify(global: &Global, arguments: Arguments) -> Result<(), Error> {
         Difference { key, stream: fold.image(&item_key).cloned(), table: seen }
     });
     report(global.output, &table.name, &fold, items.len(), &differences.collect::<Vec<_>>())
+}
+
+/// The time from which on the stream has all changes, ms since 1970. `None`: the nodes are too old to tell.
+async fn complete_from_ms(client: &Client, arn: &str) -> Result<Option<u64>, Error> {
+    let selection = Some(RecordSelection { by_log_time: true, ..RecordSelection::default() });
+    let first = Search { stream_arn: arn.to_owned(), selection, limit: 1, ..Search::default() };
+    match client.search_records(&first).await {
+        Err(error) if error.code() == Code::Unimplemented => Ok(None),
+        page => Ok(Some(page?.complete_from_ms)),
+    }
 }
 
 /// A key that changed, and its new item; `None` if it was deleted.
@@ -160,6 +176,7 @@ fn report(
     differences: &[Difference],
 ) -> Result<(), Error> {
     let agrees = differences.is_empty() && fold.faults() == 0;
+    let compared = if fold.complete_from_ms.is_some() { fold.items() } else { items };
     let shown = differences.iter().take(SHOWN_MAX);
     if output == Output::Json {
         let image = |item: &Option<Item>| item.as_ref().map(|item| Form::Typed.write(item));
@@ -170,6 +187,7 @@ fn report(
             "tableName": table.as_str(), "agrees": agrees, "records": fold.records, "items": items,
             "differences": differences.len(), "orderViolations": fold.disorders, "doubles": fold.doubles,
             "brokenChains": fold.breaks, "shownDifferences": shown.collect::<Vec<_>>(), "shownFaults": fold.findings,
+            "completeFromMs": fold.complete_from_ms, "comparedItems": compared,
         }))?;
     } else {
         print_line(&format!(
@@ -185,6 +203,12 @@ fn report(
             fold.doubles,
             fold.breaks
         ))?;
+        if let Some(since) = fold.complete_from_ms.map(format_rfc3339) {
+            print_line(&format!(
+                "The stream may lack changes before {since}. So {} without a record could not be compared.",
+                counted(items.saturating_sub(compared) as u64, "item")
+            ))?;
+        }
         for finding in &fold.findings {
             print_line(finding)?;
         }
@@ -217,6 +241,8 @@ fn shortened(item: &Item) -> String {
 pub struct Fold {
     key: KeySchema,
     view: StreamViewType,
+    /// Present if the stream may lack the changes before this time, ms since 1970. Nothing is then known of an item before its first record.
+    complete_from_ms: Option<u64>,
     keys: BTreeMap<ItemKey, Last>,
     shards: BTreeMap<String, SequenceNumber>,
     event_ids: BTreeSet<u128>,
@@ -243,6 +269,7 @@ impl Fold {
         Self {
             key,
             view,
+            complete_from_ms: None,
             keys: BTreeMap::new(),
             shards: BTreeMap::new(),
             event_ids: BTreeSet::new(),
@@ -289,7 +316,8 @@ impl Fold {
             return None;
         }
         let before = last.and_then(|last| last.image.as_ref());
-        if let Some(what) = self.broken(before, &record) {
+        let is_before_known = last.is_some() || self.complete_from_ms.is_none();
+        if let Some(what) = self.broken(before, &record).filter(|_| is_before_known) {
             self.breaks += 1;
             self.note(format!("record {number} of {shard}, {}: {what}", Form::Plain.write(&record.keys)));
         }
@@ -338,7 +366,8 @@ impl Fold {
 
     /// The keys whose items differ from the fold.
     pub fn differing(&self, items: &BTreeMap<ItemKey, Item>) -> Vec<ItemKey> {
-        let all = self.keys.keys().chain(items.keys().filter(|item_key| !self.keys.contains_key(*item_key)));
+        let unrecorded = items.keys().filter(|item_key| !self.keys.contains_key(*item_key));
+        let all = self.keys.keys().chain(unrecorded.filter(|_| self.complete_from_ms.is_none()));
         all.filter(|item_key| self.image(item_key) != items.get(*item_key)).cloned().collect()
     }
 }
