@@ -18,7 +18,7 @@ use watertable_import::{
 };
 use writer::Writer;
 
-use super::{Error, Global, Output, global::PATIENCE, key, output::progress, shape::Shape};
+use super::{Error, Global, Output, flags::TableFlag, global::PATIENCE, key, output::progress, shape::Shape};
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
@@ -28,15 +28,16 @@ use super::{Error, Global, Output, global::PATIENCE, key, output::progress, shap
   watertable load AWSDynamoDB/ --table orders --key id:S --skip-bad bad.jsonl
   aws dynamodb scan --table-name orders | watertable load - --table orders")]
 pub struct Arguments {
+    /// The name of the table. If the file has several tables, it also selects one.
+    table: TableName,
     /// A file, a folder, or - for standard input.
     ///
     /// CSV or .xlsx with a header; JSON (lines or an array, plain or with DynamoDB's types); AWS's export to S3 (full and
     /// incremental, JSON and Ion); responses of Scan, Query and BatchGetItem; files for `batch-write-item`; and what
     /// dynamodump, NoSQL Workbench, Data Pipeline and mongoexport write. Each may be compressed with gzip or zstd.
     file: PathBuf,
-    /// The name of the table. If the file has several tables, it also selects one.
-    #[arg(long)]
-    table: TableName,
+    #[command(flatten)]
+    _table_flag: TableFlag,
     /// Create the table with this partition key if it does not exist, for example iata:S [default: the file's own, if it
     /// has one].
     #[arg(long, value_parser = key::parse_attribute, value_name = "NAME:TYPE")]
@@ -76,6 +77,9 @@ struct Spreadsheet {
     /// Name of a column, by its number from 1; repeatable. Without a name, as in 3=, the column is left out.
     #[arg(long = "column", value_parser = import::parse_column_name, value_name = "NUMBER=NAME", help_heading = HEADING)]
     names: Vec<(usize, String)>,
+    /// The names of the columns, separated by commas, for a file that has no header.
+    #[arg(long, value_delimiter = ',', value_name = "NAMES", help_heading = HEADING)]
+    header: Vec<String>,
     /// What separates the fields: one character, or tab [default: comma, semicolon, tab or pipe, as detected].
     #[arg(long, value_parser = import::parse_delimiter, value_name = "CHARACTER", help_heading = HEADING)]
     delimiter: Option<u8>,
@@ -150,6 +154,7 @@ impl Arguments {
         let Spreadsheet {
             types,
             names,
+            header,
             delimiter,
             decimal,
             sheet,
@@ -168,6 +173,7 @@ impl Arguments {
             decimal: *decimal,
             sheet: sheet.clone(),
             missing: missing.clone(),
+            header: header.clone(),
             no_quotes: *no_quotes,
             keep_spaces: *keep_spaces,
             lone_keys: *lone_keys,

@@ -25,6 +25,8 @@ pub struct Options {
     pub types: BTreeMap<String, ColumnType>,
     /// Names of columns, by their numbers from 0. An empty name leaves the column out.
     pub names: BTreeMap<usize, String>,
+    /// The names of all columns, for a sheet that has no header. Empty: the sheet has one.
+    pub header: Vec<String>,
     /// What separates fields; `None`: detect it.
     pub delimiter: Option<u8>,
     /// The decimal mark; `None`: detect it.
@@ -55,6 +57,7 @@ impl Options {
             is_typed: false,
             types: BTreeMap::new(),
             names: BTreeMap::new(),
+            header: Vec::new(),
             delimiter: None,
             decimal: None,
             encoding: None,

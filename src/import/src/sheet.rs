@@ -9,6 +9,7 @@ mod header;
 mod merges;
 mod numbers;
 mod row;
+mod totals;
 pub(super) mod xlsx;
 
 use std::{collections::BTreeSet, io, sync::Arc};
@@ -21,6 +22,7 @@ use header::{Header, TYPE_PREFIX};
 use merges::Merges;
 use numbers::{Reading, assume, code_trait, doubt};
 use row::{Cell, CellKind, Row};
+use totals::Totals;
 use watertable_core::model::{AttributeName, AttributeValue, Item, KeyType, Number};
 
 use super::{
@@ -30,10 +32,6 @@ use super::{
     reader::{Reader, Request},
 };
 
-/// What a row of totals begins with.
-const TOTAL_WORDS: [&str; 8] =
-    ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "totaal"];
-
 /// Turns rows into entries. `delimiter`: of CSV; `None` for a workbook.
 fn read(
     reader: &mut Reader<'_>,
@@ -42,10 +40,16 @@ fn read(
     mut merges: Merges,
 ) -> io::Result<()> {
     let mut sample = row::sample(rows, reader.options)?;
-    let header = match (header::find(&sample, reader.key.as_ref(), reader.options), &reader.key) {
+    let mut candidates = sample.len();
+    if let Some(given) = header::given(reader.options, delimiter) {
+        sample.insert(0, given);
+        candidates = 1;
+    }
+    let candidates = &sample[..candidates];
+    let header = match (header::find(candidates, reader.key.as_ref(), reader.options), &reader.key) {
         (Some(at), _) => Header::read(reader, &sample, at)?,
         (None, Some(key)) if !sample.is_empty() => {
-            return refuse(header::missing(&sample, key, reader.options));
+            return refuse(header::missing(candidates, key, reader.options));
         }
         (None, _) => return Ok(()),
     };
@@ -53,6 +57,7 @@ fn read(
     let mut footer = Footer::new(&sample[header.data_at - 1], header.headings.len(), delimiter.is_some());
     let mut sheet = Sheet {
         header_text: sample[header.at].text.clone(),
+        totals: Totals::new(&sample[header.data_at..], header.headings.len()),
         sums: vec![Some(Number::from(0u64)); header.headings.len()],
         header,
         rules: Vec::new(),
@@ -87,6 +92,7 @@ struct Sheet {
     delimiter: Option<u8>,
     /// The lines that must stand above a row for it to be read the same way again.
     above: Arc<[u8]>,
+    totals: Totals,
     /// Of each column's numbers so far; `None` after an overflow.
     sums: Vec<Option<Number>>,
     /// The notices that are given once, and were given.
@@ -99,7 +105,7 @@ impl Sheet {
         let is_repeated = self.header.is_repeated_in(row).unwrap_or(true);
         self.empty_key(reader, row).is_none()
             && !is_repeated
-            && !looks_like_totals(row)
+            && !self.totals.may_be_in(row)
             && !footer::is_note(row, self.header.headings.len())
             && self.fault(row, reader).is_none()
     }
@@ -270,7 +276,7 @@ impl Sheet {
             // A spreadsheet adds before it rounds.
             Some(sum != 0.0 && (total - sum).abs() <= sum.abs() * 1e-3)
         };
-        looks_like_totals(row)
+        self.totals.may_be_in(row)
             && self.rules.iter().zip(&row.cells).zip(&self.sums).any(|it| is_sum(it) == Some(true))
     }
 
@@ -390,14 +396,4 @@ fn misfit(rule: &Rule, cell: &Cell, expected: &str) -> String {
         false => String::new(),
     };
     format!("{name} is not {expected}{advice} (\"{text}\"; --missing makes it an empty cell)")
-}
-
-/// Whether a row is the word "Total" and figures, which may have units.
-fn looks_like_totals(row: &Row) -> bool {
-    let mut filled = row.filled().peekable();
-    let label = filled.next().unwrap_or_default().trim_end_matches(':');
-    TOTAL_WORDS.iter().any(|word| word.eq_ignore_ascii_case(label))
-        && filled.peek().is_some()
-        && filled
-            .all(|text| text.contains(|it: char| it.is_ascii_digit()) || !text.contains(char::is_alphabetic))
 }

@@ -67,8 +67,8 @@ fn sniff(buffer: &mut Buffer<'_>, options: &Options, key: Option<&KeySchema>) ->
             text = &text[length..];
             rows.extend(Some(row).filter(|row| !row.is_empty()));
         }
-        let with_key = key.and_then(|key| header::find(&rows, Some(key), options));
-        let at = with_key.or(header::find(&rows, None, options))?;
+        let with_key = key.and_then(|key| header::find_start(&rows, Some(key), options));
+        let at = with_key.or(header::find_start(&rows, None, options))?;
         let width = rows[at].cells.len();
         let fitting = rows[at..].iter().filter(|row| row.fault.is_none() && row.cells.len() == width).count();
         let tenths = if width > 1 { 10 * fitting / (rows.len() - at) } else { 0 };

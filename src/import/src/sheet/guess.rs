@@ -400,21 +400,19 @@ fn why_versions(name: &str, samples: &[Sample<'_>]) -> Option<String> {
     {
         return Some(format!("{} looks like a version", version.show()));
     }
-    if are_measures(name, samples) {
-        return None;
-    }
     let mut seen = BTreeMap::new();
     let collision = dotted().find_map(|sample| {
         let earlier = *seen.entry(sample.reading?.with(Decimal::Point)?).or_insert(sample);
-        (earlier.text != sample.text && !sample.text.ends_with(".00") && !earlier.text.ends_with(".00"))
+        (earlier.text != sample.text)
             .then(|| format!("{} and {} would be one number", earlier.show(), sample.show()))
     });
+    if collision.is_some() || are_measures(name, samples) {
+        return collision;
+    }
     // Who writes numbers as 3.9 does not write them as 3.10.
-    collision.or_else(|| {
-        let short = dotted().find(|it| it.fraction().is_some_and(|minor| minor.len() == 1))?;
-        let round = dotted().find(|it| is_round_minor(it.text))?;
-        Some(format!("{} beside {} looks like a version", round.show(), short.show()))
-    })
+    let short = dotted().find(|sample| is_short_minor(sample.text))?;
+    let round = dotted().find(|sample| is_round_minor(sample.text))?;
+    Some(format!("{} beside {} looks like a version", round.show(), short.show()))
 }
 
 /// The decimal mark that the column's own numbers show. Where they contradict each other, the more frequent one.

@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, io};
 
 use watertable_core::model::{AttributeName, KeySchema};
 
-use super::row::Row;
+use super::{
+    csv,
+    row::{Cell, CellKind, Row},
+};
 use crate::{
     ColumnType, Decimal, Options,
     entry::{excerpt, list, refuse},
@@ -81,6 +84,23 @@ fn key_column(names: &[&str], key: &str) -> Option<usize> {
     names.iter().position(|name| *name == key).or_else(|| similar.next().filter(|_| similar.next().is_none()))
 }
 
+/// The header that the user has given for a sheet without one.
+pub(super) fn given(options: &Options, delimiter: Option<u8>) -> Option<Row> {
+    let names = || options.header.iter().map(String::as_str);
+    let cells = names().map(|name| Cell { text: name.to_owned(), kind: CellKind::Plain }).collect();
+    let text = csv::line(names(), delimiter.unwrap_or(b','));
+    (!options.header.is_empty()).then_some(Row { line: 0, cells, text, fault: None, is_trimmed: false })
+}
+
+/// The row of a file's sample at which its table begins. With a key, that must be the header, or fit the [`given`] one.
+pub(super) fn find_start(sample: &[Row], key: Option<&KeySchema>, options: &Options) -> Option<usize> {
+    if options.header.is_empty() {
+        return find(sample, key, options);
+    }
+    let fits = sample.first()?.cells.len() == options.header.len();
+    (fits || key.is_none()).then_some(0)
+}
+
 /// The row of the sample that is the header: the first that names the key. Without a key, the first that is about as full
 /// as the fullest.
 pub(super) fn find(sample: &[Row], key: Option<&KeySchema>, options: &Options) -> Option<usize> {
@@ -91,6 +111,10 @@ pub(super) fn find(sample: &[Row], key: Option<&KeySchema>, options: &Options) -
     let Some(key) = key else {
         return (0..rows.len()).find(|at| 3 * filled(*at) >= 2 * fullest && !is_type_line(&rows[*at]));
     };
+    // A name that the user has given is in every row, so it cannot show which row is the header.
+    if key.names().all(|key| options.names.values().any(|name| name == key.as_str())) {
+        return find(sample, None, options);
+    }
     let is_header = |at: &usize| {
         let names = names(&rows[*at], options);
         let is_exact = key.names().all(|key| names.contains(&key.as_str()));
@@ -112,7 +136,8 @@ pub(super) fn missing(sample: &[Row], key: &KeySchema, options: &Options) -> Str
     let hint = if names.len() == 1 {
         "; if that is several names, --delimiter says what separates them"
     } else {
-        "; --key names another, and --column NUMBER=NAME renames a column"
+        "; --key names another, --column NUMBER=NAME renames a column, and --header NAME,NAME names the columns of a file \
+         without a header"
     };
     format!(
         "the key {key} is missing; the header has {}{hint}",
@@ -187,6 +212,18 @@ impl Header {
             }
             headings.push(heading);
         }
+        let replaced = options.names.iter().filter_map(|(column, name)| {
+            let text = headings[*column].text.as_str();
+            (!text.is_empty() && !name.is_empty() && text != name)
+                .then(|| format!("\"{}\" by {name}", excerpt(text)))
+        });
+        let replaced = replaced.collect::<Vec<_>>().join(", ");
+        if !replaced.is_empty() && options.header.is_empty() {
+            reader.notice(&format!(
+                "line {} is the header, and --column replaces {replaced}. If the file has no header, give --header instead",
+                row.line
+            ))?;
+        }
         let mut header = Self { at, data_at: at + 1, headings };
         let title = &sample[..at - usize::from(at > 0 && header.take_type_line(&sample[at - 1]))];
         if let Some(first) = title.first().and_then(|first| first.filled().next()) {
@@ -229,7 +266,7 @@ impl Header {
             .iter()
             .enumerate()
             .all(|(at, it)| it.name.is_none() || kinds.get(at).is_some_and(Option::is_some));
-        let has_number = |(kind, cell): (&Option<ColumnType>, &super::row::Cell)| {
+        let has_number = |(kind, cell): (&Option<ColumnType>, &Cell)| {
             *kind == Some(ColumnType::NUMBER) && cell.text.ends_with(|last: char| last.is_ascii_digit())
         };
         if !is_whole || row.filled().count() < 2 || !kinds.iter().zip(&next.cells).any(has_number) {

@@ -142,7 +142,7 @@ fn select<R: Read + Seek>(reader: &mut Reader<'_>, workbook: &mut Xlsx<R>) -> io
     for (name, _) in names.iter().zip(visible).filter(|(_, is_visible)| *is_visible) {
         let sample = row::sample(&mut Rows::new(workbook, name, options)?, options)?;
         filled.extend((!sample.is_empty()).then_some(name));
-        fitting.extend(header::find(&sample, reader.key.as_ref(), options).map(|_| name));
+        fitting.extend(header::find_start(&sample, reader.key.as_ref(), options).map(|_| name));
     }
     let named = fitting.iter().find(|name| name.eq_ignore_ascii_case(options.table.as_str()));
     let name = match (&fitting[..], &filled[..], named) {

@@ -173,8 +173,8 @@ fn types_are_guessed_and_explained() {
         (',', &["1,2", "3,4"], r#"["1,2","3,4"]"#, "may be a list"),
         ('\t', &["0.125", "12.000"], "[0.125,12]", "numbers"),
         (',', &["1.1", "1.10", "2"], r#"["1.1","1.10","2"]"#, "would be one number"),
-        (',', &["1.1", "1.10", "19.99"], "[1.1,1.1,19.99]", "numbers"),
-        (',', &["1.1", "1.10", "-0.5"], "[1.1,1.1,-0.5]", "numbers"),
+        (',', &["7.1", "7.10", "7.45"], r#"["7.1","7.10","7.45"]"#, "would be one number"),
+        (',', &["1.2", "1.10", "-0.5"], "[1.2,1.1,-0.5]", "numbers"),
         (',', &["1.10", "2.5"], r#"["1.10","2.5"]"#, "looks like a version"),
         (',', &["3.9", "3.10", "4.00"], r#"["3.9","3.10","4.00"]"#, "\"3.10\" in line 3 beside"),
         (',', &["1.10", "2.25"], "[1.1,2.25]", "\"1.10\" in line 2 is 1.1"),
@@ -191,7 +191,7 @@ fn types_are_guessed_and_explained() {
     for (delimiter, cells, expected, reason) in cases {
         assert_values(column("x", delimiter, cells, &options()).says(reason), "x", expected);
     }
-    assert_values(&column("unit_price", ',', &["1.1", "1.10"], &options()), "unit_price", "[1.1,1.1]");
+    assert_values(&column("unit_price", ',', &["1.2", "1.10"], &options()), "unit_price", "[1.2,1.1]");
     assert_values(
         &column("appVersion", ',', &["1.10", "2.5"], &options()),
         "appVersion",
@@ -310,6 +310,7 @@ fn notes_and_totals_below_a_table_are_left_out() {
         .says("line 4 begins notes")
         .says("the census");
     read("id,n\na,2\n* without the islands").has(one).says("line 3 begins notes");
+    read("id,n,unit\na,1,kg\nb,2,kg\nTotal,3,kg").says("line 4 has the totals");
     read("id,n,share\na,2,\nTotal,2,100 %").has(one).says("line 3 has the totals");
     read("id,n\na,2\n\nb,").has(&format!("{one}\n{{\"id\":\"b\"}}"));
     read("id,n\n\nRio de Janeiro,\na,2").has(&format!("{{\"id\":\"Rio de Janeiro\"}}\n{one}"));
