@@ -20,6 +20,7 @@ use watertable_core::model::TableName;
 use super::{
     Error, Global,
     escape::Escaping,
+    flags::TableFlag,
     json::Form,
     output::{Output, counted, progress},
 };
@@ -28,14 +29,15 @@ use super::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   watertable export airports airports.json.gz
-  watertable export --table airports --plain | jq .name")]
+  watertable export airports --plain | jq .name")]
 pub struct Arguments {
+    /// The name of the table.
+    table: TableName,
     /// The file, or - for standard output. If its name ends in .gz, it is packed with gzip. An existing one is replaced.
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// The name of the table.
-    #[arg(long)]
-    table: TableName,
+    #[command(flatten)]
+    _table_flag: TableFlag,
     /// Write plain JSON, for other programs: sets become lists, and binary data becomes text.
     #[arg(long)]
     plain: bool,
@@ -53,7 +55,7 @@ pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Resu
     Box::pin(async move { export(&global, arguments).await })
 }
 
-async fn export(global: &Global, Arguments { file, table, plain }: Arguments) -> Result<(), Error> {
+async fn export(global: &Global, Arguments { file, table, plain, .. }: Arguments) -> Result<(), Error> {
     let extension = file.extension().and_then(|text| text.to_str());
     if let Some(other @ ("zst" | "csv")) = extension {
         return Err(Error::Invalid(format!(

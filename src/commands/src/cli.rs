@@ -30,6 +30,7 @@ mod delivery;
 mod demo;
 mod dev;
 mod follow;
+mod headings;
 mod hints;
 mod index;
 mod item;

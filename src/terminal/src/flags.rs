@@ -54,3 +54,12 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     let text = String::from_utf8(std::fs::read(path)?).map_err(|_| io::Error::other("save it as UTF-8"))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
+
+/// Shows `--table` in the help of a command whose first argument is a table. The flag's value becomes that argument before the
+/// arguments are parsed.
+#[derive(Debug, clap::Args)]
+pub struct TableFlag {
+    /// The table, in place of the first argument.
+    #[arg(long = "table", id = "table_flag", value_name = "TABLE", conflicts_with = "table")]
+    _name: Option<String>,
+}

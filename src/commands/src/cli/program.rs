@@ -2,7 +2,10 @@
 
 use std::{io::Write, process::ExitCode};
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{
+    CommandFactory, FromArgMatches,
+    error::{ContextKind, ErrorKind},
+};
 use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 use watertable_bench as bench;
@@ -10,7 +13,7 @@ use watertable_bench as bench;
 use super::{
     Error, Global, access_key, apply, backup, cluster, consumer, demo, error,
     escape::escape,
-    export, follow, hints, item, load,
+    export, follow, headings, hints, item, load,
     node::{proxy, recover, serve},
     restore, sink, spelling, sql, stream, table, trigger, undo, verify,
 };
@@ -37,7 +40,7 @@ enum Command {
     Demo(demo::Arguments),
     /// Offer one address for all nodes in --endpoint, so that AWS's SDKs survive the loss of a node.
     Proxy(proxy::Arguments),
-    /// Create, list, describe and delete tables and their indexes.
+    /// Create, list, describe, change, split and delete tables and their indexes.
     #[command(subcommand, after_help = "Example:\n  watertable table create airports --key iata:S")]
     Table(table::Command),
     /// Make the tables and triggers of a template of CloudFormation or SAM.
@@ -64,7 +67,7 @@ enum Command {
     Undo(undo::Arguments),
     /// Keep a copy of a table of DynamoDB, or of another cluster.
     Follow(follow::Arguments),
-    /// Turn streams on and off, describe them and follow them.
+    /// Turn streams on and off, set their retention, and follow or search them.
     #[command(subcommand, after_help = "Example:\n  watertable stream tail airports --from trim-horizon")]
     Stream(stream::Command),
     /// Manage triggers, which call functions with the changes of tables.
@@ -80,7 +83,7 @@ enum Command {
     /// Manage access keys, and what each may do.
     #[command(after_help = "Example:\n  watertable key create admin")]
     Key(access_key::Arguments),
-    /// Show the health of the cluster, and remove nodes.
+    /// Show the health of the cluster, add and remove nodes, and check their data.
     #[command(subcommand, after_help = "Example:\n  watertable cluster status")]
     Cluster(cluster::Command),
     /// Make the last surviving node of a cluster continue alone.
@@ -116,7 +119,8 @@ impl Arguments {
 
 /// Parses the arguments of the program and runs the command.
 pub fn main() -> ExitCode {
-    let (mut command, mut words) = (Arguments::command(), Vec::from_iter(std::env::args_os()));
+    let mut command = headings::group_commands(Arguments::command());
+    let mut words = Vec::from_iter(std::env::args_os());
     command.build();
     spelling::rewrite(&command, &mut words).iter().for_each(|note| eprintln!("{note}"));
     let parsed =
@@ -134,6 +138,14 @@ pub fn main() -> ExitCode {
 
 /// Prints the help that was asked for, or what is wrong with the arguments.
 fn refuse(error: &clap::Error) -> ExitCode {
+    // The user may have given the file, which then counts as the table.
+    let missing = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let is_load =
+        error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains("<TABLE> <FILE>"));
+    if is_load && missing.as_deref() == Some("<FILE>") && error.kind() == ErrorKind::MissingRequiredArgument {
+        eprintln!("error: give a table, and then a file: watertable load TABLE FILE");
+        return ExitCode::from(2);
+    }
     let is_plain = |argument: &str| escape(argument) == argument;
     if !error.use_stderr() || std::env::args_os().all(|argument| is_plain(&argument.to_string_lossy())) {
         error.exit();
@@ -179,6 +191,15 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_help_lists_every_command_once() {
+        let help = headings::group_commands(Arguments::command()).render_help().to_string();
+        for command in Arguments::command().get_subcommands() {
+            let entry = format!("\n  {} ", command.get_name());
+            assert_eq!(help.matches(&entry).count(), 1, "{entry}");
+        }
+    }
 
     #[test]
     fn the_help_of_every_command_has_an_example() {

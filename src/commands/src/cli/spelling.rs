@@ -1,4 +1,4 @@
-//! Other spellings of arguments, which are rewritten before they are parsed: a table as a flag or as the first argument, and the
+//! Other spellings of arguments, which are rewritten before they are parsed: a table as a flag in place of the first argument, and the
 //! flags of DynamoDB Local.
 
 use std::ffi::OsString;
@@ -43,18 +43,13 @@ pub(super) fn rewrite(root: &Command, words: &mut Vec<OsString>) -> Vec<String> 
     let own = || words[begin..end].iter().map(|word| word.to_string_lossy());
     let flag_at = own().position(|word| word.split('=').next() == Some(TABLE_FLAG)).map(|at| begin + at);
     let Some(table) = command.get_arguments().find(|it| it.get_id() == "table") else { return Vec::new() };
-    let begins_with_value = own().next().is_some_and(|word| !word.starts_with('-'));
-    match flag_at {
-        None if table.get_long().is_some() && table.is_required_set() && begins_with_value => {
-            words.insert(begin, TABLE_FLAG.into());
-        }
-        Some(at) if table.get_index() == Some(1) && (words[at] != TABLE_FLAG || at + 1 < end) => {
-            let flag = words.remove(at);
-            let joined = flag.to_str().and_then(|flag| flag.split_once('=')).map(|(_, name)| name.into());
-            let name = joined.unwrap_or_else(|| words.remove(at));
-            words.insert(begin, name);
-        }
-        _ => {}
+    if let Some(at) =
+        flag_at.filter(|at| table.get_index() == Some(1) && (words[*at] != TABLE_FLAG || at + 1 < end))
+    {
+        let flag = words.remove(at);
+        let joined = flag.to_str().and_then(|flag| flag.split_once('=')).map(|(_, name)| name.into());
+        let name = joined.unwrap_or_else(|| words.remove(at));
+        words.insert(begin, name);
     }
     Vec::new()
 }

@@ -10,7 +10,7 @@ pub fn describe(program: &Program) -> Lines {
     while let Some(command) = commands.pop() {
         let output = run(program::command(&program.path).args(command.split(' ').skip(1)).arg("--help"), "");
         assert!(output.status.success(), "{command}: {output:?}");
-        let names = section(&output.stdout, |heading| heading == "Commands:").filter_map(entry);
+        let names = section(&output.stdout, |heading| heading.starts_with("Commands")).filter_map(entry);
         let names = names.filter_map(|line| line.split(' ').next()).filter(|name| *name != "help");
         commands.extend(names.map(|name| format!("{command} {name}")));
         let positionals = section(&output.stdout, |heading| heading == "Arguments:").filter_map(entry);
