@@ -1,6 +1,7 @@
 //! Runs a machine against real services: the loop that makes its requests.
 
 mod api;
+mod definitions;
 mod destination;
 mod setup;
 mod source;
@@ -57,6 +58,14 @@ impl Remote {
         } else {
             Side::Source
         }
+    }
+
+    /// What the source's table has besides items, and the copy lacks, in words. Empty if either table is deleted.
+    pub async fn left_out(&self) -> Result<Vec<String>, Error> {
+        let source = self.table(Side::Source).describe().await?;
+        let copy = self.table(Side::Copy).describe().await?;
+        let Some((source, copy)) = source.zip(copy) else { return Ok(Vec::new()) };
+        Ok(definitions::left_out(&source.definition, &copy.definition))
     }
 
     /// Follows until that cannot go on. `watch` sees the follower several times a second.

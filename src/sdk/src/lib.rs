@@ -3,6 +3,7 @@
 //! - `settings` has AWS's variables and profiles, and `endpoints` the addresses of its services.
 //! - `network` connects, through a proxy and with the authorities that the variables name.
 //! - `credentials` finds keys, and renews them.
+//! - `table` has the definition and the description of a table.
 //! - `client` signs and repeats calls. S3's are made by `object_store`, with this network and these credentials.
 //!
 //! AWS's own crates are not used because they take longer to build than the rest of the libraries together.
@@ -14,6 +15,7 @@ mod credentials;
 pub mod endpoints;
 mod network;
 mod settings;
+pub mod table;
 
 pub use client::{Call, Client, Fault, Operation, Protocol, encode, parse};
 pub use credentials::{CredentialSource, CredentialsError, Provider, Session};

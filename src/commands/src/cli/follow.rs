@@ -14,6 +14,7 @@ use watertable_follow::{self as follow, Begun, Comparison, Follower, Origin, Rem
 use self::ends::{Ends, RETRY_TIMEOUT};
 use super::{
     Error, Global, Output,
+    escape::escape,
     output::{counted, print_json, print_line, print_table, progress},
     ticker::{Ticker, seconds},
 };
@@ -119,6 +120,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     }
     let follower = Follower::new(origin.clone(), iterators, rate);
     let remote = Remote { source, destination, origin };
+    warn_of_left_out(&remote).await.map_err(error_of)?;
     match remote.follow(follower, &mut watcher(global.output)).await {
         follow::Error::ProgressDeleted
             if remote.destination.becomes_promoted().await.map_err(error_of)? =>
@@ -134,6 +136,16 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         ))),
         error => Err(error_of(error)),
     }
+}
+
+/// Names what the source has besides items, and the copy lacks. Returns that.
+async fn warn_of_left_out(remote: &Remote) -> Result<Vec<String>, follow::Error> {
+    let left_out = remote.left_out().await?;
+    if !left_out.is_empty() {
+        let names = escape(&left_out.join(", ")).into_owned();
+        eprintln!("warning: the copy {} lacks these parts of its source: {names}", remote.destination.name);
+    }
+    Ok(left_out)
 }
 
 /// Shows what a follower does.
@@ -230,11 +242,14 @@ async fn verify(
         )));
     }
     let remote = ends.remote(global, destination, origin)?;
+    let left_out = warn_of_left_out(&remote).await.map_err(error_of)?;
     let compared = compare(global.output, &remote, new(remote.billed(), rate)).await?;
     let follow::Compared { source_items, copy_items, changing, .. } = compared;
     let is_equal = compared.differences.is_empty();
     if global.output == Output::Json {
-        print_json(&display::comparison_json(&compared))?;
+        let mut document = display::comparison_json(&compared);
+        document["leftOut"] = left_out.into();
+        print_json(&document)?;
     } else if is_equal {
         let but = if changing > 0 {
             format!(", but for {changing} items that keep changing in both")

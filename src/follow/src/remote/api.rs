@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::value::RawValue;
-use watertable_sdk::{Operation, Protocol};
+use watertable_sdk::{
+    Operation, Protocol,
+    table::{Definition, Description, Tag},
+};
 
 use crate::Key;
 
@@ -54,39 +57,8 @@ messages! {
     DescribeTable<'a> { table_name: &'a str }
     #[derive(Deserialize)]
     Described { table: Description }
-    #[derive(Deserialize)]
-    Description {
-        table_arn: String,
-        table_id: Option<String>,
-        table_status: String,
-        #[serde(default)] item_count: u64,
-        #[serde(default)] table_size_bytes: u64,
-        key_schema: Vec<KeyElement>,
-        attribute_definitions: Vec<AttributeDefinition>,
-        stream_specification: Option<StreamSpecification>,
-        latest_stream_arn: Option<String>,
-        #[serde(default)] global_secondary_indexes: Vec<Index>,
-        #[serde(default)] local_secondary_indexes: Vec<Index>,
-    }
-    #[derive(Serialize, Deserialize, PartialEq)]
-    KeyElement { attribute_name: String, key_type: String }
-    #[derive(Serialize, Deserialize, PartialEq)]
-    AttributeDefinition { attribute_name: String, attribute_type: String }
-    #[derive(Serialize, Deserialize)]
-    StreamSpecification { #[serde(default)] stream_enabled: bool, stream_view_type: Option<String> }
-    #[derive(Serialize, Deserialize)]
-    Index { index_name: String, key_schema: Vec<KeyElement>, projection: Box<RawValue> }
-    #[derive(Default, Serialize)]
-    CreateTable<'a> {
-        table_name: &'a str,
-        billing_mode: &'a str,
-        key_schema: &'a [KeyElement],
-        attribute_definitions: &'a [AttributeDefinition],
-        #[serde(skip_serializing_if = "Option::is_none")] stream_specification: Option<&'a StreamSpecification>,
-        #[serde(skip_serializing_if = "<[_]>::is_empty")] global_secondary_indexes: &'a [Index],
-        #[serde(skip_serializing_if = "<[_]>::is_empty")] local_secondary_indexes: &'a [Index],
-        #[serde(skip_serializing_if = "<[_]>::is_empty")] tags: &'a [Tag],
-    }
+    #[derive(Serialize)]
+    CreateTable<'a> { table_name: &'a str, #[serde(flatten)] definition: &'a Definition }
     #[derive(Serialize)]
     DeleteTable<'a> { table_name: &'a str }
     #[derive(Serialize)]
@@ -103,8 +75,6 @@ messages! {
     ListTagsOfResource<'a> { resource_arn: &'a str, #[serde(skip_serializing_if = "Option::is_none")] next_token: Option<String> }
     #[derive(Deserialize)]
     Tags { #[serde(default)] tags: Vec<Tag>, next_token: Option<String> }
-    #[derive(Serialize, Deserialize)]
-    Tag { key: String, value: String }
     #[derive(Serialize)]
     TagResource<'a> { resource_arn: &'a str, tags: &'a [Tag] }
     #[derive(Serialize)]

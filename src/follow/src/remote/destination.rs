@@ -20,7 +20,7 @@ use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::{RawValue, to_raw_value};
-use watertable_sdk::{Client, Fault, parse};
+use watertable_sdk::{Client, Fault, parse, table::Description};
 
 use super::{
     api::{self, Action, Scalar},
@@ -117,8 +117,7 @@ impl Destination {
 
     /// Errors: the copy is deleted, even if another table has its name now.
     pub(super) async fn check_copy(&self) -> Result<(), Error> {
-        let is_same =
-            |table: api::Description| *self.table_id.get_or_init(|| table.table_id.clone()) == table.table_id;
+        let is_same = |table: Description| *self.table_id.get_or_init(|| table.id.clone()) == table.id;
         let is_there = self.copy().describe().await?.is_some_and(is_same);
         if is_there { Ok(()) } else { Err(Error::Refused(format!("table {} is deleted", self.name))) }
     }
@@ -171,7 +170,7 @@ impl Destination {
             .progress_table()
             .describe()
             .await?
-            .is_none_or(|table| ["CREATING", "DELETING"].contains(&&*table.table_status))
+            .is_none_or(|table| ["CREATING", "DELETING"].contains(&&*table.status))
         {
             return Ok(None);
         }

@@ -7,11 +7,13 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout};
 use watertable_core::catalog::FOLLOWER_TAG;
-use watertable_sdk::Fault;
+use watertable_sdk::{
+    Fault,
+    table::{Definition, Description, Tag},
+};
 
 use super::{
-    Destination, Source,
-    api::{self, Description},
+    Destination, Source, api, definitions,
     source::OwnTable,
     table::{POLL, Table},
 };
@@ -62,7 +64,7 @@ impl Destination {
 
     async fn described_copy(&self) -> Result<Option<(Description, BTreeMap<String, String>)>, Error> {
         let Some(table) = self.copy().describe().await? else { return Ok(None) };
-        let tags = self.copy().tags(&table.table_arn).await?;
+        let tags = self.copy().tags(&table.arn).await?;
         Ok(Some((table, tags)))
     }
 
@@ -95,11 +97,7 @@ impl Destination {
             (None, Some(_)) => self.progress_table().delete().await?, // it is that of a copy which was deleted
             (Some(_) | None, None) => {}
         }
-        let view = table
-            .stream_specification
-            .as_ref()
-            .filter(|stream| stream.stream_enabled)
-            .and_then(|it| it.stream_view_type.as_deref());
+        let view = table.definition.view_type();
         let Some(stream_arn) = table
             .latest_stream_arn
             .clone()
@@ -124,13 +122,13 @@ impl Destination {
         tags: &BTreeMap<String, String>,
         source: &Description,
     ) -> Result<(), Error> {
-        let why = if copy.table_id.is_some() && copy.table_id == source.table_id {
+        let why = if copy.id.is_some() && copy.id == source.id {
             "it is the source itself"
         } else if tags.contains_key(SOURCE_TAG) {
             "it has been promoted"
-        } else if !copy.has_key_of(source) {
+        } else if !copy.definition.has_key_of(&source.definition) {
             "it has another key"
-        } else if !self.copy().is_empty(&copy.key_names()).await? {
+        } else if !self.copy().is_empty(&copy.definition.key_names()).await? {
             "it has items"
         } else {
             return Ok(());
@@ -142,31 +140,15 @@ impl Destination {
 
     /// Makes the table of progress and a copy that is empty, read-only, and without a time to live.
     async fn create_tables(&self, source: &Description) -> Result<(), Error> {
-        let keys = [("kind", "HASH"), ("id", "RANGE")];
-        let key_schema = &keys.map(|(name, role)| api::KeyElement {
-            attribute_name: name.to_owned(),
-            key_type: role.to_owned(),
-        });
-        let attribute_definitions = &keys.map(|(name, _)| api::AttributeDefinition {
-            attribute_name: name.to_owned(),
-            attribute_type: "S".to_owned(),
-        });
         let progress = self.progress_table();
-        progress.create(api::CreateTable { key_schema, attribute_definitions, ..Default::default() }).await?;
-        let request = api::CreateTable {
-            key_schema: &source.key_schema,
-            attribute_definitions: &source.attribute_definitions,
-            stream_specification: source.stream_specification.as_ref(),
-            global_secondary_indexes: &source.global_secondary_indexes,
-            local_secondary_indexes: &source.local_secondary_indexes,
-            tags: &[api::Tag { key: FOLLOWER_TAG.to_owned(), value: progress.name.to_owned() }],
-            ..Default::default()
-        };
+        progress.create(&definitions::of_progress()).await?;
+        let tag = Tag { key: FOLLOWER_TAG.to_owned(), value: progress.name.to_owned() };
+        let definition = Definition { tags: vec![tag], ..definitions::of_copy(&source.definition) };
         let copy = self.copy();
-        let arn = copy.create(request).await?.table_arn;
+        let arn = copy.create(&definition).await?.arn;
         copy.tag(&arn, FOLLOWER_TAG, progress.name).await?;
         // Somebody may have written to it until now. So may a follower that has begun meanwhile.
-        if !copy.is_empty(&source.key_names()).await? && self.origin().await?.is_none() {
+        if !copy.is_empty(&source.definition.key_names()).await? && self.origin().await?.is_none() {
             copy.untag(&arn, &[FOLLOWER_TAG]).await?;
             progress.delete().await?;
             return Err(self.refusal("exists, and is no copy: it has items. Delete it, or give --as NAME"));
@@ -189,7 +171,7 @@ impl Destination {
 
     /// Whether it has a table of progress that is not being deleted.
     pub async fn has_progress_table(&self) -> Result<bool, Error> {
-        Ok(self.progress_table().describe().await?.is_some_and(|table| table.table_status != "DELETING"))
+        Ok(self.progress_table().describe().await?.is_some_and(|table| table.status != "DELETING"))
     }
 
     /// What it follows; `None`: there is no such copy, whatever progress an earlier one has left.
@@ -211,7 +193,7 @@ impl Destination {
         Ok(Origin {
             table: name,
             endpoints: words.collect(),
-            key: table.key_names(),
+            key: table.definition.key_names(),
             items: table.item_count,
             ..Origin::default()
         })
@@ -264,13 +246,13 @@ impl Destination {
         // These tags keep what a promotion that is interrupted needs to know when it is run again.
         for (key, value) in [(SOURCE_TAG, &source), (EXPIRY_TAG, &expiry)] {
             let Some(value) = value else { continue };
-            match self.copy().tag(&table.table_arn, key, value).await {
+            match self.copy().tag(&table.arn, key, value).await {
                 Ok(()) | Err(Fault::Refused { .. }) => {}
                 Err(fault) => return Err(fault.into()),
             }
         }
         self.progress_table().delete().await?;
-        Ok((table.table_arn, expiry))
+        Ok((table.arn, expiry))
     }
 }
 
@@ -281,10 +263,10 @@ async fn begin(
     mut origin: Origin,
 ) -> Result<(Origin, BTreeMap<String, String>), Error> {
     origin.expiry = Table { client: &source.tables, name: &origin.table }.expiry().await?;
-    let own = source.own_table(&origin.table, &table.table_arn).await?.unwrap_or(OwnTable::OF_DYNAMODB);
+    let own = source.own_table(&origin.table, &table.arn).await?.unwrap_or(OwnTable::OF_DYNAMODB);
     origin.retention_ms = own.retention_ms;
     origin.timeline = own.timeline;
-    origin.key = table.key_names();
+    origin.key = table.definition.key_names();
     origin.items = table.item_count;
     let leaves = find_leaves(source, &origin.stream_arn).await?;
     origin.began_ms = source.streams.now_ms();

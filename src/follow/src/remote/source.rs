@@ -1,12 +1,9 @@
 //! The calls to the source's stream.
 
 use watertable_core::model::limits::RETENTION_MS;
-use watertable_sdk::{Client, Fault};
+use watertable_sdk::{Client, Fault, table::Description};
 
-use super::{
-    api::{self, Description},
-    table::Table,
-};
+use super::{api, table::Table};
 use crate::{
     Error, Origin,
     item::{Row, Write},
@@ -143,12 +140,12 @@ impl Source {
             let ended = Outlook { is_off: true, is_replaced, items: 0, read_units: 0 };
             return if is_replaced { Err(Error::Refused(why.to_owned())) } else { Ok(ended) };
         };
-        let is_on = table.stream_specification.is_some_and(|stream| stream.stream_enabled);
+        let is_on = table.definition.stream_specification.is_some_and(|stream| stream.stream_enabled);
         Ok(Outlook {
             is_off: !is_on && !is_replaced,
             is_replaced,
             items: table.item_count,
-            read_units: table.table_size_bytes.div_ceil(READ_UNIT_BYTES),
+            read_units: table.size_bytes.div_ceil(READ_UNIT_BYTES),
         })
     }
 

@@ -4,9 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::value::RawValue;
 use tokio::time::sleep;
-use watertable_sdk::{Client, Fault};
+use watertable_sdk::{
+    Client, Fault,
+    table::{Definition, Description, Tag},
+};
 
-use super::api::{self, Description};
+use super::api;
 use crate::{Key, item::Row};
 
 /// The pause between two looks at what waits.
@@ -27,22 +30,6 @@ pub(super) fn rows(items: Vec<Box<RawValue>>, key: &[String]) -> Result<Vec<Row>
     })
 }
 
-impl Description {
-    pub(super) fn key_names(&self) -> Vec<String> {
-        self.key_schema.iter().map(|key| key.attribute_name.clone()).collect()
-    }
-
-    pub(super) fn has_key_of(&self, other: &Self) -> bool {
-        let is_key = |it: &&api::AttributeDefinition| self.key_names().contains(&it.attribute_name);
-        self.key_schema == other.key_schema
-            && self
-                .attribute_definitions
-                .iter()
-                .filter(is_key)
-                .all(|it| other.attribute_definitions.contains(it))
-    }
-}
-
 impl Table<'_> {
     /// `None`: there is no such table.
     pub(super) async fn describe(self) -> Result<Option<Description>, Fault> {
@@ -53,18 +40,14 @@ impl Table<'_> {
     }
 
     /// Creates it, unless another process or an earlier attempt has, and waits until it is active.
-    pub(super) async fn create(self, request: api::CreateTable<'_>) -> Result<Description, Fault> {
-        match self
-            .client
-            .call(&api::CreateTable { table_name: self.name, billing_mode: "PAY_PER_REQUEST", ..request })
-            .await
-        {
+    pub(super) async fn create(self, definition: &Definition) -> Result<Description, Fault> {
+        match self.client.call(&api::CreateTable { table_name: self.name, definition }).await {
             Err(fault) if fault.is("ResourceInUseException") => {}
             created => drop(created?),
         }
         loop {
             let table = self.client.call(&api::DescribeTable { table_name: self.name }).await?.table;
-            if table.table_status == "ACTIVE" {
+            if table.status == "ACTIVE" {
                 return Ok(table);
             }
             sleep(POLL / 5).await;
@@ -117,7 +100,7 @@ impl Table<'_> {
     }
 
     pub(super) async fn tag(self, resource_arn: &str, key: &str, value: &str) -> Result<(), Fault> {
-        let tags = &[api::Tag { key: key.to_owned(), value: value.to_owned() }];
+        let tags = &[Tag { key: key.to_owned(), value: value.to_owned() }];
         self.client.call(&api::TagResource { resource_arn, tags }).await.map(drop)
     }
 

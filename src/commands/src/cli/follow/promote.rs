@@ -8,7 +8,7 @@ use watertable_follow::{
     Report, Stage,
 };
 
-use super::{Copy, compare, display, error_of};
+use super::{Copy, compare, display, error_of, warn_of_left_out};
 use crate::cli::{
     Error, Global, Output,
     output::{print_json, print_table},
@@ -43,25 +43,29 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let report = destination.report().await.map_err(error_of)?;
     if *now {
         eprintln!("warning: {}", what_may_be_missing(&report, destination.now_ms()));
-        return release(global, &destination, Some(&origin), origin.expiry.clone(), None).await;
+        return release(global, &destination, Some(&origin), origin.expiry.clone(), None, None).await;
     }
     let may_have_gap = report.may_have_gap || destination.may_have_gap().await.map_err(error_of)?;
     let remote = ends.remote(global, destination, origin)?;
     let outlook = remote.source.outlook(&remote.origin).await.map_err(of_source)?;
+    let left_out = warn_of_left_out(&remote).await.map_err(of_source)?;
     let expected = match (may_have_gap || outlook.is_replaced, outlook.is_off, report.confirmed) {
         (false, true, _) => Proof::StreamEnded,
         (false, false, true) => Proof::Confirmed,
         _ => Proof::Compared,
     };
     if *dry_run {
-        let document = json!({ "tableName": table.as_str(), "promoted": false, "proof": expected, "items": outlook.items, "readUnits": outlook.read_units });
+        let document = json!({
+            "tableName": table.as_str(), "promoted": false, "proof": expected, "items": outlook.items,
+            "readUnits": outlook.read_units, "leftOut": left_out,
+        });
         return global.output.print(document, &announcement(expected, outlook));
     }
     eprintln!("{}", announcement(expected, outlook));
     let expiry = remote.source.expiry(&remote.origin).await.map_err(of_source)?;
     let proof =
         prove(global.output, &remote, *rate, (expected != Proof::Compared).then_some(outlook)).await?;
-    release(global, &remote.destination, Some(&remote.origin), expiry, Some(proof)).await
+    release(global, &remote.destination, Some(&remote.origin), expiry, Some(proof), Some(left_out)).await
 }
 
 fn of_source(error: follow::Error) -> Error {
@@ -77,7 +81,7 @@ async fn without_progress(
     let Arguments { copy: Copy { table, ends }, now, dry_run, rate } = arguments;
     if *now {
         eprintln!("warning: the copy has no saved progress, so it may lack any of the source's items");
-        return release(global, &destination, None, None, None).await;
+        return release(global, &destination, None, None, None, None).await;
     }
     if destination.has_progress_table().await.map_err(error_of)? {
         return Err(Error::Negative(format!(
@@ -100,12 +104,13 @@ async fn without_progress(
     eprintln!("{text}");
     let remote = ends.remote(global, destination, origin)?;
     let expiry = remote.source.expiry(&remote.origin).await.map_err(of_source)?;
+    let left_out = warn_of_left_out(&remote).await.map_err(of_source)?;
     let compared =
         compare(global.output, &remote, Comparison::without_follower(remote.billed(), *rate)).await?;
     if !compared.differences.is_empty() {
         return refuse(global.output, &remote, &compared);
     }
-    release(global, &remote.destination, None, expiry, Some(Proof::Compared)).await
+    release(global, &remote.destination, None, expiry, Some(Proof::Compared), Some(left_out)).await
 }
 
 fn announcement(proof: Proof, Outlook { items, read_units, is_off, is_replaced }: Outlook) -> String {
@@ -190,26 +195,27 @@ fn refuse<T>(output: Output, remote: &Remote, compared: &Compared) -> Result<T, 
     )))
 }
 
-/// `expiry`: the attribute of the source's time to live.
+/// `expiry`: the attribute of the source's time to live. `left_out`: absent if the source was not asked.
 async fn release(
     global: &Global,
     destination: &Destination,
     origin: Option<&Origin>,
     expiry: Option<String>,
     proof: Option<Proof>,
+    left_out: Option<Vec<String>>,
 ) -> Result<(), Error> {
     let expiry = destination.release(origin, expiry).await.map_err(error_of)?;
     let why = match proof {
         Some(Proof::StreamEnded) => ". It has all changes until the source's stream was turned off",
         Some(Proof::Confirmed) => ". The source has confirmed that it has all changes",
-        Some(Proof::Compared) => ". A comparison has found both tables equal",
+        Some(Proof::Compared) => ". A comparison has found the same items in both tables",
         None => "",
     };
     let table = &destination.name;
     let expires =
         expiry.as_ref().map(|attribute| format!(". Its items expire by {attribute}")).unwrap_or_default();
     global.output.print(
-        json!({ "tableName": table, "promoted": true, "proof": proof, "timeToLiveAttribute": expiry }),
+        json!({ "tableName": table, "promoted": true, "proof": proof, "timeToLiveAttribute": expiry, "leftOut": left_out }),
         &format!("table {table} is promoted, and takes writes{why}{expires}"),
     )
 }
