@@ -11,6 +11,7 @@ mod json;
 mod loops;
 mod tables;
 mod triggers;
+mod unknown;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::{Fault, Wanted, document::Node, evaluate::Scope, typed};
+use crate::{Fault, Wanted, document::Node, evaluate::Scope, typed, unknown};
 
 /// Properties that `CreateTable` takes as they are.
 const SAME: [&str; 9] = [
@@ -18,21 +18,15 @@ const SAME: [&str; 9] = [
 ];
 const OF_INDEX: [&str; 6] =
     ["IndexName", "KeySchema", "Projection", "ProvisionedThroughput", "OnDemandThroughput", "WarmThroughput"];
-/// Properties that are left out, with a warning. A policy would name AWS's roles.
-const IGNORED: [&str; 4] = [
-    "ContributorInsightsSpecification",
-    "KinesisStreamSpecification",
-    "ImportSourceSpecification",
-    "ResourcePolicy",
-];
-/// What a global table has for its replicas' capacity and consistency.
-const OF_REPLICAS: [&str; 6] = [
-    "WriteProvisionedThroughputSettings",
-    "WriteOnDemandThroughputSettings",
-    "ReadProvisionedThroughputSettings",
-    "ReadOnDemandThroughputSettings",
-    "MultiRegionConsistency",
-    "GlobalTableWitnesses",
+/// Properties that have another form in the API.
+const CONVERTED: [&str; 7] = [
+    "TableName",
+    "TimeToLiveSpecification",
+    "PointInTimeRecoverySpecification",
+    "StreamSpecification",
+    "SSESpecification",
+    "GlobalSecondaryIndexes",
+    "Tags",
 ];
 
 /// What the first replica of a global table gives to the table.
@@ -102,8 +96,8 @@ impl Table {
         }
     }
 
-    /// Takes a property. Returns whether it is known.
-    fn set(&mut self, name: &str, value: Value) -> bool {
+    /// Takes a property that is known.
+    fn set(&mut self, name: &str, value: Value) {
         match name {
             "TableName" => {}
             "TimeToLiveSpecification" => self.expiry = Some(value),
@@ -115,7 +109,7 @@ impl Table {
             "SSESpecification" if value["SSEEnabled"] == true => {
                 self.create[name] = json!({ "Enabled": true, "SSEType": value["SSEType"], "KMSMasterKeyId": value["KMSMasterKeyId"] });
             }
-            "SSESpecification" => {}
+            "SSESpecification" => self.create[name] = json!({ "Enabled": false }),
             "GlobalSecondaryIndexes" => {
                 let known = |index: &Value| {
                     OF_INDEX.iter().filter_map(|it| Some((*it, index.get(it)?.clone()))).collect::<Value>()
@@ -129,10 +123,8 @@ impl Table {
                 };
                 self.create[name] = value.as_object().map_or(value.clone(), of_map);
             }
-            _ if SAME.contains(&name) => self.create[name] = value,
-            _ => return false,
+            _ => self.create[name] = value,
         }
-        true
     }
 }
 
@@ -165,14 +157,12 @@ pub(crate) fn read(
     }
     let is_global = kind == "AWS::DynamoDB::GlobalTable";
     for (property, node) in properties {
-        if IGNORED.contains(&&**property) {
-            wanted.warnings.push(node.fault(format!("{id}: {property} is left out")));
+        let known = SAME.iter().chain(&CONVERTED).chain(is_global.then_some(&"Replicas"));
+        if !known.clone().any(|name| name == property) {
+            wanted.warnings.push(unknown::leave_out(id, kind, property, node, known)?);
             continue;
         }
-        if is_global && OF_REPLICAS.contains(&&**property) {
-            continue;
-        }
-        let value = typed(property, evaluate(scope, property, node, wanted)?);
+        let value = typed(property, evaluate(scope, id, property, node, wanted)?);
         table.lines.push((property.clone(), node.line));
         if is_global && property == "Replicas" {
             if value.get(1).is_some() {
@@ -180,11 +170,11 @@ pub(crate) fn read(
                     node.fault(format!("{id} gets no replicas in other regions: see `watertable follow`")),
                 );
             }
-            for own in OF_REPLICA {
-                value[0].get(own).map(|value| table.set(own, value.clone()));
+            for own in OF_REPLICA.into_iter().filter(|own| value[0].get(own).is_some()) {
+                table.set(own, value[0][own].clone());
             }
-        } else if !value.is_null() && value != json!([]) && !table.set(property, value) {
-            return Err(node.fault(format!("{id}: {kind} has no property {property}")));
+        } else if !value.is_null() && value != json!([]) {
+            table.set(property, value);
         }
     }
     if is_global {
@@ -196,8 +186,29 @@ pub(crate) fn read(
 }
 
 /// As much of a property as has an effect here.
-fn evaluate(scope: &Scope<'_>, property: &str, node: &Node, wanted: &mut Wanted) -> Result<Value, Fault> {
+fn evaluate(
+    scope: &Scope<'_>,
+    id: &str,
+    property: &str,
+    node: &Node,
+    wanted: &mut Wanted,
+) -> Result<Value, Fault> {
     let list = scope.branch(node)?.elements();
+    let (parts, known): (&[Node], &[&str]) = match property {
+        "StreamSpecification" => (std::slice::from_ref(node), &["StreamViewType"]),
+        "SSESpecification" => (std::slice::from_ref(node), &["SSEEnabled", "SSEType", "KMSMasterKeyId"]),
+        "GlobalSecondaryIndexes" => (list, &OF_INDEX),
+        "Replicas" => (&list[..list.len().min(1)], &[&OF_REPLICA[..], &["Region"]].concat()),
+        _ => (&[], &[]),
+    };
+    for part in parts {
+        for (name, member) in scope.branch(part)?.members() {
+            let is_function = name == "Ref" || name.starts_with("Fn::");
+            if !is_function && !known.contains(&name.as_str()) {
+                wanted.warnings.push(member.fault(format!("{id}: {name} in {property} is left out")));
+            }
+        }
+    }
     let mut unless_unknown = |value: Result<Value, Fault>, what: &str| {
         value.unwrap_or_else(|fault| {
             wanted

@@ -87,7 +87,7 @@ fn a_fault_has_its_line() {
         ("!If [Circle, a, b]", 11, "refers to itself"),
         ("!ImportValue shared", 19, "give --parameter shared=VALUE"),
         ("Other", 16, "another table is named Other"),
-        ("a\n      Colour: red", 20, "no property Colour"),
+        ("a\n      BilingMode: red", 20, "no property BilingMode, but BillingMode"),
         ("'{{resolve:ssm:/name}}'", 19, "give --parameter ssm:/name=VALUE"),
         ("a\n      PrimaryKey: {Name: mail}", 16, "needs a Name and a Type"),
         ("[a", 20, "expected"),
@@ -319,4 +319,47 @@ fn what_is_given_in_vain_is_named() {
             .message
             .contains("serverless package")
     );
+}
+
+#[test]
+fn every_property_that_is_left_out_is_named() {
+    let text = "
+Resources:
+  Notes:
+    Type: AWS::DynamoDB::Table
+    Properties:
+      TextIndexes: [{IndexName: !Ref Unknown}]
+      StreamSpecification: {StreamViewType: NEW_IMAGE, ResourcePolicy: {}}
+      GlobalSecondaryIndexes: [{IndexName: abc, Sharding: 4}]
+  Mails:
+    Type: AWS::Lambda::EventSourceMapping
+    Properties: {EventSourceArn: !GetAtt Notes.StreamArn, FunctionName: f, StartingPosition: LATEST, Pollers: 2}
+";
+    let warnings = read_with(text, &[]).unwrap().warnings;
+    let expected = [
+        (6, "Notes: TextIndexes is left out"),
+        (7, "Notes: ResourcePolicy in StreamSpecification is left out"),
+        (8, "Notes: Sharding in GlobalSecondaryIndexes is left out"),
+        (11, "Mails: Pollers is left out"),
+    ];
+    assert_eq!(Vec::from_iter(warnings.iter().map(|warning| (warning.line, &*warning.message))), expected);
+}
+
+#[test]
+fn a_quoted_text_may_go_on_at_any_indentation() {
+    for quoted in [
+        "'one [\n      it''s\ntwo'",
+        "\"one [\n      it's\n  two\"",
+        "!Sub \"one [\\\n      \\ it's\n\\x74wo\"",
+        "!Join ['', ['one [\n   it''s\n two']]",
+    ] {
+        let text = format!(
+            "Resources:\n  T:\n    Type: AWS::DynamoDB::Table\n    Properties:\n      TableName: {quoted}\n      TableClass: c\n"
+        );
+        let wanted = read_with(&text, &[]).unwrap_or_else(|fault| panic!("{text}: {fault:?}"));
+        assert_eq!(
+            (&*wanted.tables[0].name, &wanted.tables[0].create["TableClass"]),
+            ("one [ it's two", &"c".into())
+        );
+    }
 }

@@ -2,11 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::{Fault, Table, Wanted, document::Node, evaluate::Scope, typed};
+use crate::{Fault, Table, Wanted, document::Node, evaluate::Scope, typed, unknown};
 
-/// Properties that have no effect here.
-const IGNORED: [&str; 5] =
-    ["Tags", "MetricsConfig", "LoggingConfig", "KmsKeyArn", "StartingPositionTimestamp"];
+/// The properties that name a trigger's stream and its function.
+const ENDS: [&str; 3] = ["Stream", "EventSourceArn", "FunctionName"];
 
 /// A trigger that a template asks for.
 #[derive(Clone, Debug)]
@@ -96,7 +95,13 @@ fn read(
     let mut trigger =
         Trigger { id, line: node.line, table, function, start: Value::Null, settings, failures: None };
     for (name, node) in node.get("Properties").into_iter().flat_map(Node::members) {
-        if IGNORED.contains(&&**name) || ["Stream", "EventSourceArn", "FunctionName"].contains(&&**name) {
+        if ENDS.contains(&&**name) {
+            continue;
+        }
+        if name != "StartingPosition" && trigger.settings.get(name).is_none() {
+            let settings = trigger.settings.as_object().into_iter().flat_map(|settings| settings.keys());
+            let known = settings.map(String::as_str).chain(ENDS).chain(["StartingPosition"]);
+            wanted.warnings.push(unknown::leave_out(&trigger.id, "a trigger of a table", name, node, known)?);
             continue;
         }
         let value = match scope.value(node) {
@@ -128,12 +133,7 @@ fn read(
                 }
                 trigger.settings[name] = json!({ "OnFailure": { "Destination": destination } });
             }
-            (_, value) if trigger.settings.get(name).is_some() => trigger.settings[name] = value,
-            _ => {
-                return Err(
-                    node.fault(format!("{}: a trigger of a table has no property {name}", trigger.id))
-                );
-            }
+            (_, value) => trigger.settings[name] = value,
         }
     }
     wanted.triggers.push(trigger);

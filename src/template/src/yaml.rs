@@ -1,4 +1,4 @@
-//! Reads YAML as CloudFormation does: with the Booleans of version 1.1, and lists in brackets at any indentation.
+//! Reads YAML as CloudFormation does: with the Booleans of version 1.1, and with brackets and quoted texts that go on at any indentation.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,8 @@ use crate::{
 const COPIED_BYTES_MAX: usize = 32 << 20;
 /// The most spaces that are added to a line.
 const INDENT_MAX: usize = 40;
+/// A value that begins with one of these can go on in later lines until it is closed.
+const OPENING: [char; 4] = ['[', '{', '\'', '"'];
 
 struct Reader<'a> {
     parser: Parser<std::str::Chars<'a>>,
@@ -27,7 +29,7 @@ struct Reader<'a> {
 pub(crate) fn parse(text: &str) -> Result<(Node, Vec<Fault>), Fault> {
     // Of two faults, the later one is not due to the indentation.
     parse_strictly(text).or_else(|first| {
-        parse_strictly(&indent_brackets(text))
+        parse_strictly(&indent_continuations(text))
             .map_err(|second| if second.line > first.line { second } else { first })
     })
 }
@@ -44,22 +46,22 @@ fn parse_strictly(text: &str) -> Result<(Node, Vec<Fault>), Fault> {
     Ok((root, reader.warnings))
 }
 
-/// Indents the lines within brackets further than the key before these, as YAML 1.2 demands.
-fn indent_brackets(text: &str) -> String {
+/// Indents the lines within brackets or quotation marks further than the key before these, as YAML 1.2 demands.
+fn indent_continuations(text: &str) -> String {
     let mut result = String::with_capacity(text.len());
     // The column of the last value outside of brackets, and whether that value is a text of several lines.
     let mut column = 0;
     let mut is_in_block = false;
-    let mut depth = 0;
+    let mut open = Open::default();
     for line in text.split_inclusive('\n') {
         let content = line.trim();
         let indent = line.len() - line.trim_start().len();
-        if depth > 0 {
+        if open != Open::default() {
             result.extend(std::iter::repeat_n(' ', (column + 1).min(INDENT_MAX)));
-            depth = bracket_depth(content, depth);
+            open = open.after(content);
         } else if !(content.is_empty() || content.starts_with('#') || (is_in_block && indent > column)) {
             let entry = content.trim_start_matches(['-', ' ']);
-            let value = if entry.starts_with(['[', '{']) {
+            let value = if entry.starts_with(OPENING) {
                 entry
             } else {
                 entry.split_once(": ").map_or(entry, |(_, value)| value.trim())
@@ -71,30 +73,41 @@ fn indent_brackets(text: &str) -> String {
             };
             column = if entry.contains(": ") { indent + content.len() - entry.len() } else { indent };
             is_in_block = value.starts_with(['|', '>']);
-            depth = if value.starts_with(['[', '{']) { bracket_depth(value, 0) } else { 0 };
+            if value.starts_with(OPENING) {
+                open = open.after(value);
+            }
         }
         result.push_str(line);
     }
     result
 }
 
-/// How many brackets are open after a line.
-fn bracket_depth(line: &str, mut depth: usize) -> usize {
-    let mut quote = None;
-    let mut last = ' ';
-    for character in line.chars() {
-        match (quote, character) {
-            (Some(open), _) if open == character && !(open == '"' && last == '\\') => quote = None,
-            (Some(_), _) => {}
-            (None, '\'' | '"') if !last.is_alphanumeric() => quote = Some(character),
-            (None, '#') if last == ' ' => break,
-            (None, '[' | '{') => depth += 1,
-            (None, ']' | '}') => depth = depth.saturating_sub(1),
-            (None, _) => {}
+/// What is open at the end of a line.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Open {
+    brackets: usize,
+    quote: Option<char>,
+}
+
+impl Open {
+    fn after(mut self, line: &str) -> Self {
+        let mut last = ' ';
+        let mut characters = line.chars();
+        while let Some(character) = characters.next() {
+            match (self.quote, character) {
+                (Some('"'), '\\') => _ = characters.next(),
+                (Some(quote), _) if quote == character => self.quote = None,
+                (Some(_), _) => {}
+                (None, '\'' | '"') if !last.is_alphanumeric() => self.quote = Some(character),
+                (None, '#') if last == ' ' => break,
+                (None, '[' | '{') => self.brackets += 1,
+                (None, ']' | '}') => self.brackets = self.brackets.saturating_sub(1),
+                (None, _) => {}
+            }
+            last = character;
         }
-        last = character;
+        self
     }
-    depth
 }
 
 /// A scalar without quotation marks or a tag.
