@@ -11,7 +11,8 @@ use source::Source;
 /// whole package, or at the top of one of [`PACKAGES_OF_MODULES`]. Every module may import `tree`.
 const LAYERS: &[(&str, &str)] = &[
     ("tree", ""),
-    ("model", ""),
+    ("distance", ""),
+    ("model", "distance"),
     ("expression", "model"),
     ("partiql", "model expression"),
     ("stream", "model"),
@@ -38,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("archive", "model partition catalog encryption objects runtime"),
     ("health", "model stream catalog"),
     ("planner", "model catalog"),
-    ("import", "model partition::check_put catalog::archive"),
+    ("import", "model partition::check_put partition::check_vectors catalog::archive"),
     ("telemetry", "model platform"),
     (
         "node",
