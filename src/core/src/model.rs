@@ -44,6 +44,7 @@ pub(crate) mod samples;
 mod transcode;
 mod unpack;
 pub mod value;
+pub mod vector;
 pub mod view_type;
 mod writer;
 

@@ -18,7 +18,9 @@ pub fn expression(text: &str) {
         let _ = match kind {
             Kind::Update => placeholders.update(&parsed).map(drop),
             Kind::Projection => placeholders.projection(&parsed).map(drop),
-            Kind::Condition | Kind::Filter | Kind::KeyCondition => placeholders.condition(&parsed).map(drop),
+            Kind::Condition | Kind::Filter | Kind::KeyCondition | Kind::SearchCondition => {
+                placeholders.condition(&parsed).map(drop)
+            }
         };
     }
 }

@@ -351,7 +351,9 @@ impl<'a> Parser<'a> {
     /// Parses the whole text.
     fn tree(&mut self) -> Result<Tree, Fault> {
         let tree = match self.kind {
-            Kind::Condition | Kind::Filter | Kind::KeyCondition => Tree::Condition(self.condition()?),
+            Kind::Condition | Kind::Filter | Kind::KeyCondition | Kind::SearchCondition => {
+                Tree::Condition(self.condition()?)
+            }
             Kind::Update => Tree::Update(self.update()?),
             Kind::Projection => Tree::Projection(self.list(Self::path)?),
         };

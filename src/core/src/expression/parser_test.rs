@@ -10,8 +10,14 @@ use super::syntax::{DEPTH_MAX, EXPRESSION_BYTES_MAX, IN_OPERANDS_MAX, OPERATORS_
 use super::{Kind, Parsed, Placeholders, Refused, Subject, parse};
 use crate::model::{AttributeName, Item, format};
 
-const KINDS: [Kind; Kind::COUNT] =
-    [Kind::Condition, Kind::Filter, Kind::KeyCondition, Kind::Update, Kind::Projection];
+const KINDS: [Kind; Kind::COUNT] = [
+    Kind::Condition,
+    Kind::Filter,
+    Kind::KeyCondition,
+    Kind::Update,
+    Kind::Projection,
+    Kind::SearchCondition,
+];
 
 /// The error message; empty if there is no error.
 fn fault(kind: Kind, text: &str) -> String {
@@ -347,7 +353,7 @@ proptest! {
             prop_assert_eq!(parse(kind, &parsed.to_string()), Ok(parsed.clone()));
             let mut placeholders = no_placeholders();
             let _ = match kind {
-                Kind::Condition | Kind::Filter | Kind::KeyCondition => {
+                Kind::Condition | Kind::Filter | Kind::KeyCondition | Kind::SearchCondition => {
                     placeholders.condition(&parsed).map(drop)
                 }
                 Kind::Update => placeholders.update(&parsed).map(drop),

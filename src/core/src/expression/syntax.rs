@@ -40,11 +40,13 @@ pub enum Kind {
     Update,
     /// `ProjectionExpression`
     Projection,
+    /// `SearchConditionExpression`
+    SearchCondition,
 }
 
 impl Kind {
     /// The number of kinds.
-    pub(super) const COUNT: usize = 5;
+    pub(super) const COUNT: usize = 6;
 
     /// The name of the parameter, as it appears in error messages.
     pub(crate) fn parameter(self) -> &'static str {
@@ -54,6 +56,7 @@ impl Kind {
             Self::KeyCondition => "KeyConditionExpression",
             Self::Update => "UpdateExpression",
             Self::Projection => "ProjectionExpression",
+            Self::SearchCondition => "SearchConditionExpression",
         }
     }
 }

@@ -89,6 +89,7 @@ fn bind(kind: Kind, text: &str, placeholders: &mut Placeholders) -> Result<(Pars
     let parsed = parse(kind, text)?;
     let bound = match kind {
         Kind::Condition | Kind::Filter => format!("{:?}", placeholders.condition(&parsed)?),
+        Kind::SearchCondition => format!("{:?}", placeholders.condition(&parsed)?),
         Kind::KeyCondition => format!("{:?}", placeholders.key_condition(&parsed, &Standard::schema(None))?),
         Kind::Update => format!("{:?}", placeholders.update(&parsed)?),
         Kind::Projection => format!("{:?}", placeholders.projection(&parsed)?),

@@ -44,6 +44,8 @@ pub const MISDATED_SPANS: u8 = 17;
 pub const SINK_REPORTS: u8 = 17;
 /// The first format in which a node tells the others that it reads a global index.
 pub const INDEX_READS: u8 = 17;
+/// The first format with vector indexes.
+pub const VECTORS: u8 = 17;
 /// The first format with compressed log entries.
 pub const COMPRESSION: u8 = 16;
 /// The first format in which the archive keeps bases less than a day apart, if its period is short.
