@@ -64,7 +64,7 @@ impl Key {
         })
     }
 
-    /// Its values in a request; `None`: they are not known yet.
+    /// Its values in a request; `None`: they are not known.
     fn values(self, request: &Request<'_>) -> Option<Vec<String>> {
         let word = |word: Option<&str>| word.into_iter().map(str::to_owned).collect();
         Some(match (self, request.detail) {
@@ -74,7 +74,8 @@ impl Key {
             (Self::UserName, _) => vec![request.user.name.to_owned()],
             (Self::UserId, _) => vec![request.user.id.to_owned()],
             (_, Detail::Pending) => return None,
-            (_, Detail::Nothing) => Vec::new(),
+            (Self::LeadingKeys | Self::Attributes | Self::Select, Detail::Search) => return None,
+            (_, Detail::Nothing | Detail::Search) => Vec::new(),
             (Self::LeadingKeys, Detail::Items(items)) => items.leading_keys.clone(),
             (Self::Attributes, Detail::Items(items)) => items.attributes.clone(),
             (Self::Select, Detail::Items(items)) => word(items.select),
@@ -118,7 +119,7 @@ impl Condition {
         Ok(Self { key: Key::parse(key)?, test, is_negated, is_for_all, if_absent })
     }
 
-    /// Whether it holds; `None`: that depends on details that are not known yet.
+    /// Whether it holds; `None`: that depends on details that are not known.
     pub(crate) fn holds(&self, request: &Request<'_>) -> Option<bool> {
         let values = self.key.values(request)?;
         let passes = |value: &String| {

@@ -8,7 +8,7 @@ use serde::{
 };
 
 use super::error::PolicyError;
-use super::{Request, condition::Condition, pattern::Pattern};
+use super::{Detail, Request, condition::Condition, pattern::Pattern};
 
 /// Longest policy, bytes: DynamoDB's limit for those of tables.
 const BYTES_MAX: usize = 20 * 1024;
@@ -217,10 +217,12 @@ impl Statement {
     /// `action`: that of the request, in lower case.
     fn applies(&self, action: &str, request: &Request<'_>) -> bool {
         let any = |patterns: &[Pattern], text: &str| patterns.iter().any(|it| it.matches(text, request.user));
+        let holds_if_unknown =
+            if matches!(request.detail, Detail::Search) { !self.allows } else { self.allows };
         any(&self.actions.patterns, action) != self.actions.is_negated
             && any(&self.resources.patterns, request.resource) != self.resources.is_negated
             && self.principals.as_ref().is_none_or(|principals| any(principals, &request.user.arn()))
-            && self.conditions.iter().all(|condition| condition.holds(request).unwrap_or(self.allows))
+            && self.conditions.iter().all(|condition| condition.holds(request).unwrap_or(holds_if_unknown))
     }
 }
 

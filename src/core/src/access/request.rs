@@ -44,6 +44,8 @@ pub enum Detail<'a> {
     Pending,
     /// Known.
     Items(&'a ItemAccess),
+    /// A vector search, which may return any item and attribute. Conditions that limit those count against the request.
+    Search,
 }
 
 /// What a request does with items. Source: Amazon DynamoDB Developer Guide, "Using IAM policy conditions for fine-grained
