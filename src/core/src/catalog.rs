@@ -47,6 +47,7 @@ mod stored;
 mod stream;
 mod timeline;
 mod trigger;
+mod vectors;
 mod voters;
 
 pub use access::{
@@ -78,3 +79,4 @@ pub use trigger::{
     Claim, NAME_TAG, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition,
     Trigger, TriggerCommand, Trouble,
 };
+pub use vectors::{NewVectorIndex, TableVectorIndex, VectorCommand};

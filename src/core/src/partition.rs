@@ -33,7 +33,8 @@
 //! the last minutes ([`RecentCalls`]). A repeated write is not executed again, and gets its [first response](rebuild_output).
 //!
 //! **Indexes follow the changes.** Entries of local indexes are derived when a change is applied, and stored with the item;
-//! changes of global indexes are sent to their own tables (`index`).
+//! changes of global indexes are sent to their own tables (`index`). Vector indexes are derived like local ones (`vectors`), and
+//! searched page by page (`nearest`).
 //!
 //! **Readers continue where they were.** The checkpoints of triggers and consumers in the partition's shards are kept in the
 //! same log ([`Checkpoints`]).
@@ -67,6 +68,7 @@ mod error;
 mod evaluate;
 mod expiry;
 mod index;
+mod nearest;
 mod observer;
 mod overlay;
 mod range;
@@ -76,6 +78,7 @@ mod split;
 mod stored;
 mod traces;
 mod transaction;
+mod vectors;
 mod view;
 mod weights;
 mod write;
@@ -97,12 +100,13 @@ pub use expiry::{backfill_expiry, expired_item, stale_expiry_keys};
 pub use index::{
     HistoryStart, IndexFeedBatch, IndexSize, IndexState, are_too_large, check_put, index_entries,
 };
+pub use nearest::{Nearest, Neighbor, NeighborPage, VectorSearch, search_page};
 pub use observer::{CommittedEntry, Observer};
 pub use overlay::Overlay;
 pub use range::{
     KeyRange, LOCAL_INDEXES_MAX, Space, StartKeyError, all_ranges, check_start, index_range, item_key,
     part_of, query_range, range_after, range_of, segment_of_hash, segment_range, stored_in, stored_key,
-    table_and_hash, table_range,
+    table_and_hash, table_range, vector_range,
 };
 pub use read::{Fetch, Page, PageLimits, ProjectedItem, Select, find, get, page};
 pub use readers::{Checkpoint, Checkpoints, ReaderId, lane_of};
@@ -112,6 +116,7 @@ pub use traces::{Traces, decided_about_ms};
 pub use transaction::{
     CancelReason, Commit, Lock, StepResult, TransactionStep, evaluate_step, lock_of, read_lock,
 };
+pub use vectors::{VectorStep, VectorWork, check_vectors, next_vector_step};
 pub use view::{Batch, Span, View, Visit};
 pub use weights::Weights;
 pub use write::{CallAttempt, ReturnImage, Write, WriteAction};
@@ -124,5 +129,7 @@ mod reads_test;
 mod script_test;
 #[cfg(test)]
 mod store_test;
+#[cfg(test)]
+mod vectors_test;
 #[cfg(test)]
 mod writes_test;

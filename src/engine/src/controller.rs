@@ -14,6 +14,7 @@
 //! - Idle groups sleep. Elections and leadership transfers are rate-limited (`groups`).
 //! - A leader that does not serve steps down (`watchdog`). One with a stalled disk or a cut link hands over (`handover`).
 //! - Expired items are deleted (`expiry`).
+//! - New vector indexes are filled, and deleted ones are cleared (`vectors`).
 //! - Transactions whose coordinator is gone are finished (`locks`).
 //! - The cluster's secret is rotated, and certificates are renewed (`credentials`).
 //!
@@ -36,6 +37,7 @@ mod moves;
 mod report;
 mod scan;
 mod splits;
+mod vectors;
 mod voters;
 mod watchdog;
 
@@ -51,6 +53,7 @@ pub fn start(node: &Node, timing: raft::Timing) {
     node.spawn("rotation", credentials::rotate_secret(node.clone()));
     node.spawn("certificate", credentials::renew_certificate(node.clone()));
     node.spawn("expiry", expiry::run(node.clone()));
+    node.spawn("vectors", vectors::run(node.clone()));
     node.spawn("groups", groups::run(node.clone(), timing.heartbeat));
     node.spawn("cluster", cluster::run(node.clone(), timing.heartbeat));
     node.spawn("moves", moves::run(node.clone(), timing.heartbeat));

@@ -11,9 +11,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Command, Maximum, Options, Outcome, Refusal, Table, Throughput};
+use super::{Catalog, Command, Maximum, Options, Outcome, Refusal, Table, Throughput, VectorCommand};
 use crate::model::{
-    AttributeName, Expiry, Index, IndexLocation, IndexSchema, Indexes, TableName,
+    AttributeName, Expiry, Index, IndexLocation, IndexSchema, Indexes, KeyAttribute, TableName,
     id::{GroupId, NodeId, TableId},
 };
 use crate::tree::CollectTree;
@@ -118,6 +118,8 @@ pub enum IndexCommand {
         /// The partition.
         source: GroupId,
     },
+    /// A command about vector indexes. Since format 17.
+    Vector(VectorCommand),
 }
 
 impl Table {
@@ -129,12 +131,28 @@ impl Table {
         let expiry = self.expiry.clone();
         let expiry = expiry.map(|(attribute, generation)| Expiry { attribute, generation, first_hash });
         let all = Arc::new(self.indexes.iter().map(known).collect_tree());
-        Indexes { revision: self.index_revision, all, expiry, history: self.archiving.history }
+        let vectors = self.vector_indexes.iter().map(|(name, known)| (name.clone(), known.index.clone()));
+        let vectors = Arc::new(vectors.collect_tree());
+        Indexes { revision: self.index_revision, all, expiry, history: self.archiving.history, vectors }
+    }
+
+    /// The attributes that have a declared type: the keys of the table and of its indexes, and the search schemas of its vector
+    /// indexes. Some may occur several times.
+    pub fn key_attributes(&self) -> impl Iterator<Item = &KeyAttribute> {
+        let own = std::iter::once(&self.key_schema.partition).chain(&self.key_schema.sort);
+        let of_indexes =
+            self.indexes.values().flat_map(|index| index.schema.partition.iter().chain(&index.schema.sort));
+        let of_vector_indexes = self.vector_schemas().flat_map(|(_, schema)| schema.search_attributes());
+        own.chain(of_indexes).chain(of_vector_indexes)
     }
 
     /// Whether an index that was added does not have all older items yet.
     pub(crate) fn builds_index(&self) -> bool {
-        self.indexes.values().any(|index| !index.missing.is_empty())
+        self.indexes.values().any(|index| !index.missing.is_empty()) || self.builds_vector_index()
+    }
+
+    fn builds_vector_index(&self) -> bool {
+        self.vector_indexes.values().any(|index| !index.missing.is_empty())
     }
 
     /// Its indexes in the order of their creation, with their names.
@@ -194,6 +212,7 @@ impl Catalog {
                 Ok(Outcome::Table(id))
             }
             IndexCommand::Expire { table, attribute, enabled } => self.expire(&table, attribute, enabled),
+            IndexCommand::Vector(command) => self.change_vector_indexes(command, absent),
             IndexCommand::Copied { index, source } => {
                 let of = self.tables.get(&index).and_then(|index| index.index_of);
                 let table = of.and_then(|of| self.tables.get_mut(&of));
@@ -225,22 +244,23 @@ impl Catalog {
         let refused = |reason: &str| Err(Refusal::TooMany(reason.to_owned()));
         let known = &self.tables[&id];
         let global = known.indexes_in_order(false);
-        if known.indexes.contains_key(&index.name) {
-            return Err(Refusal::Invalid("Attempting to create an index which already exists".to_owned()));
+        if known.has_index(&index.name) {
+            return Err(Refusal::index_exists());
         }
         if global.len() >= GLOBAL_INDEXES_MAX {
             return refused("Number of global secondary indexes exceeds per-table limit of 20");
         }
         self.add_index(id, index, true, absent);
+        self.tables[&id].check_vector_rules()?;
         Ok(Outcome::Table(id))
     }
 
     fn delete_index(&mut self, table: TableName, name: String) -> Result<Outcome, Refusal> {
         let known = self.usable_table(&table).ok_or_else(|| Refusal::NoTable(table.clone()))?;
-        let (id, is_known) = (known.id, known.indexes.contains_key(&name));
+        let (id, is_known) = (known.id, known.has_index(&name));
         let is_built = |name: &String| known.indexes.get(name).is_none_or(|index| index.missing.is_empty());
         // One that is being built can always be deleted, to give it up.
-        if is_built(&name) && !known.indexes.keys().all(is_built) {
+        if is_built(&name) && known.builds_index() {
             return Err(Refusal::one_index_at_a_time());
         }
         let Some(location) = self.index_table(known, &name) else {
@@ -318,6 +338,7 @@ impl Catalog {
             deleted_ms: None,
             options: Options::default(),
             indexes: BTreeMap::new(),
+            vector_indexes: BTreeMap::new(),
             index_revision: 0,
             expiry: None,
             index_of: Some(of),
@@ -333,6 +354,11 @@ impl Catalog {
     /// Rebuilds the global indexes of a table from its items.
     pub(super) fn rebuild_indexes(&mut self, id: TableId, absent: Option<&BTreeSet<NodeId>>) {
         let Some(table) = self.tables.get(&id).cloned() else { return };
+        if table.builds_vector_index()
+            && let Some(table) = self.tables.get_mut(&id)
+        {
+            table.restart_vector_reports();
+        }
         for (name, index) in table.indexes {
             let IndexLocation::Global(location) = index.location else { continue };
             self.forget_table(location);

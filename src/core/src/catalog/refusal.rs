@@ -124,7 +124,11 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Another global index of the table is being built.
+    pub(super) fn index_exists() -> Self {
+        Self::Invalid("Attempting to create an index which already exists".to_owned())
+    }
+
+    /// Another index of the table is being built.
     pub(super) fn one_index_at_a_time() -> Self {
         Self::TooMany("Only 1 online index can be created or deleted simultaneously per table".to_owned())
     }

@@ -353,9 +353,11 @@ impl Table {
         if let Some(at) = self.partitions.iter().position(|group| *group == parent) {
             self.partitions.splice(at..=at, children.iter().copied());
         }
-        for index in self.indexes.values_mut() {
-            if index.missing.remove(&parent) {
-                index.missing.extend(children);
+        let of_indexes = self.indexes.values_mut().map(|index| &mut index.missing);
+        let of_vector_indexes = self.vector_indexes.values_mut().map(|index| &mut index.missing);
+        for missing in of_indexes.chain(of_vector_indexes) {
+            if missing.remove(&parent) {
+                missing.extend(children);
             }
         }
     }

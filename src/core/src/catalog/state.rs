@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, Fork, MemberCommand, Options,
     OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Split, Stream, StreamStatus, TableIndex,
-    Trigger,
+    TableVectorIndex, Trigger,
     archive::{Archive, Archiving},
     map::Map,
 };
@@ -125,6 +125,9 @@ pub struct Table {
     /// Its secondary indexes, by name.
     #[serde(default)]
     pub indexes: BTreeMap<String, TableIndex>,
+    /// Its vector indexes, by name. Since format 17.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vector_indexes: BTreeMap<String, TableVectorIndex>,
     /// Rises with every change of what its partitions log: its indexes, its time to live, its history.
     #[serde(default)]
     pub index_revision: u64,
@@ -433,6 +436,7 @@ impl Catalog {
             deleted_ms: None,
             options,
             indexes: BTreeMap::new(),
+            vector_indexes: BTreeMap::new(),
             index_revision: 0,
             expiry: None,
             index_of: None,
@@ -504,6 +508,7 @@ impl Catalog {
         if table.options.billing == Billing::OnDemand {
             table.indexes.values_mut().for_each(|index| index.throughput = None);
         }
+        table.check_vector_rules()?;
         Ok(Outcome::Table(id))
     }
 

@@ -33,6 +33,7 @@ use super::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::lookup::Entries;
 use super::name::AttributeName;
 use super::value::AttributeValue;
+use super::vector::VectorIndex;
 
 /// The attributes that form an index's key, and those that its entries hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +73,10 @@ pub struct Indexes {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub history: Option<HistoryId>,
+    /// The vector indexes, by name. Since format 17.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[doc(hidden)]
+    pub vectors: Arc<BTreeMap<String, VectorIndex>>,
 }
 
 /// An index of a table.

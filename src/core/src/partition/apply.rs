@@ -306,7 +306,6 @@ impl State {
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
         calls: &mut RecentCalls,
     ) -> Result<(), Corrupt> {
-        let IndexState { indexes, sizes, .. } = &mut self.indexing;
         let (first, mut old_bytes, mut new_bytes) = (writes.len(), 0, 0);
         for (ordinal, change) in (0..).zip(changes) {
             let change = change?;
@@ -318,7 +317,8 @@ impl State {
             let created = i64::from(change.stored.is_some()) - i64::from(change.version_before.is_some());
             self.items = self.items.wrapping_add_signed(created);
             self.bytes = self.bytes.wrapping_add_signed(change.growth.into());
-            indexes.update_entries(&change, sizes, writes)?;
+            self.indexing.indexes.update_entries(&change, &mut self.indexing.sizes, writes)?;
+            self.indexing.update_vectors(&change, writes)?;
             writes.push((change.key, change.stored));
         }
         // The store counts its memory by the items that it is given. As parts of this entry they would keep far more.
@@ -386,7 +386,12 @@ impl State {
                 ApplyOutcome::Progress
             }
             Control::Indexes(indexes) => {
-                self.indexing.update(indexes, index, now_ms);
+                let has_no_items = self.items == 0 && !self.is_estimated;
+                self.indexing.update(indexes, index, now_ms, has_no_items);
+                ApplyOutcome::Items
+            }
+            Control::Vectors(step) => {
+                self.indexing.apply_vector_step(step, writes);
                 ApplyOutcome::Items
             }
             Control::BackfillExpiry { added, removed, progress } => {

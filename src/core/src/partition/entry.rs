@@ -36,7 +36,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 pub use self::compression::{compress, decompress, is_compressed, uncompressed_len};
-use super::{Checkpoint, DueChanges, Indexes, ReaderId, Recount};
+use super::{Checkpoint, DueChanges, Indexes, ReaderId, Recount, VectorStep};
 use crate::model::misdated::MisdatedSpan;
 use crate::model::{
     Corrupt, StreamViewType, TraceParent, Writer, format, format1,
@@ -191,6 +191,8 @@ pub enum Control {
     },
     /// The leader has found the log's time to be ahead of its clock. Since format 17.
     Misdated(MisdatedSpan),
+    /// Fills a new vector index with older items, or clears a deleted one. Since format 17.
+    Vectors(VectorStep),
 }
 
 impl Control {

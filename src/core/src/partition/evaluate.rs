@@ -6,7 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::stored::{split, stored, stored_item};
-use super::{Change, Error, Indexes, ReturnImage, Units, View, Write, WriteAction, check_put, item_key};
+use super::{
+    Change, Error, Indexes, ReturnImage, Units, View, Write, WriteAction, check_put, check_vectors, item_key,
+};
 use crate::expression::{Refused, Subject, ast::Update};
 use crate::model::{Corrupt, lookup, lookup::Entries, outline_of_item};
 
@@ -202,6 +204,10 @@ fn apply_update(
     }
     let schemas = indexes.all.iter().map(|(name, index)| (name, &index.schema));
     if let Err(text) = check_put(schemas, &outline_of_item(&new, changed_keys)?, true) {
+        return Ok(Err(UpdateError::Index(text)));
+    }
+    let vectors = indexes.vectors.iter().map(|(name, index)| (name, &index.schema));
+    if let Err(text) = check_vectors(vectors, &new, Some(old.map_or(&[][..], |old| old)))? {
         return Ok(Err(UpdateError::Index(text)));
     }
     if indexes.are_too_large(item_key(&write.key), &new)? {

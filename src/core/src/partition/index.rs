@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Change, ExpiryBackfill, IndexFeedOrigin, IndexFeedPosition, Units,
+    Change, ExpiryBackfill, IndexFeedOrigin, IndexFeedPosition, Units, VectorWork,
     expiry::marker,
     range::{Space, item_key, stored_in, table_and_hash},
     stored::{split, stored},
@@ -65,7 +65,7 @@ pub struct IndexState {
     pub indexes: Indexes,
     /// For each global index, the entry of the log that made it known here: changes after it carry the old image.
     pub since: Arc<BTreeMap<TableId, u64>>,
-    /// The sizes of the local indexes, by number.
+    /// The sizes of the local indexes and of the vector indexes, by the numbers of their spaces.
     pub sizes: BTreeMap<u8, IndexSize>,
     /// The progress of adding expiry keys for older items.
     #[serde(default, rename = "surveyed")]
@@ -76,6 +76,9 @@ pub struct IndexState {
     /// Where the table's history begins in this log. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStart>,
+    /// The spaces of vector indexes that are being cleared or filled, by number. Since format 17.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vector_work: BTreeMap<u8, VectorWork>,
 }
 
 /// Where a history of the archive begins in a log.
@@ -98,8 +101,8 @@ impl IndexState {
         *self == *EMPTY
     }
 
-    /// Takes over newer indexes, made known by the entry `at`.
-    pub(super) fn update(&mut self, indexes: Indexes, at: u64, now_ms: u64) {
+    /// Takes over newer indexes, made known by the entry `at`. `has_no_items`: whether the partition is known to be empty.
+    pub(super) fn update(&mut self, indexes: Indexes, at: u64, now_ms: u64, has_no_items: bool) {
         if indexes.revision <= self.indexes.revision {
             return; // from a leader whose catalog was older than its log
         }
@@ -109,6 +112,7 @@ impl IndexState {
             self.history =
                 indexes.history.map(|id| HistoryStart { id, index: at, now_ms, is_inherited: false });
         }
+        self.plan_vector_work(&indexes, has_no_items);
         self.indexes = indexes;
     }
 }
@@ -150,7 +154,7 @@ impl Indexes {
 
     /// Whether changes have to carry the old image.
     pub(crate) fn want_old(&self) -> bool {
-        !self.all.is_empty() || self.expiry.is_some()
+        !self.all.is_empty() || self.expiry.is_some() || !self.vectors.is_empty()
     }
 
     /// Whether an attribute is part of the key of an index.
@@ -279,7 +283,7 @@ pub fn are_too_large<'a>(
 }
 
 /// DynamoDB's text for an item that an index cannot take.
-fn rejection_message(unfit: &Unfit, index: &str, updates: bool) -> String {
+pub(super) fn rejection_message(unfit: &Unfit, index: &str, updates: bool) -> String {
     match unfit {
         Unfit::Type(name, expected, actual) => format!(
             "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {expected} Actual: \

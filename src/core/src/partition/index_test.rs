@@ -38,7 +38,7 @@ fn store() -> Store {
     let mut store = Store::default();
     let expiry = Some(Expiry { attribute: name("b"), generation: 1, first_hash: 0 });
     store.state.indexing.indexes =
-        Indexes { revision: 1, all: std::sync::Arc::new(all.into()), expiry, history: None };
+        Indexes { revision: 1, all: std::sync::Arc::new(all.into()), expiry, ..Indexes::default() };
     store
 }
 

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::Span;
 use crate::expression::ast::{KeyCondition, SortCondition};
 use crate::model::{
-    self, AttributeValue, HashRange, IndexSchema, Item, ItemKey, KeySchema, KeyType, id::TableId,
+    self, AttributeValue, HashRange, IndexSchema, Item, ItemKey, KeySchema, KeyType, id::TableId, vector,
 };
 
 /// A range of stored keys. It may be empty; an inverted range is empty, too.
@@ -37,6 +37,8 @@ pub enum Space {
     Decisions,
     /// Sizes of item collections (`collection`).
     Collections,
+    /// Entries of a vector index, under the keys of their items (`vectors`). The number is one of `vector::SPACES`.
+    Vectors(u8),
 }
 
 /// The number of local indexes that a table may have. Source: Amazon DynamoDB Developer Guide, "Quotas in Amazon
@@ -47,7 +49,7 @@ const EXPIRY: u8 = 6;
 const LOCKS: u8 = 7;
 const DECISIONS: u8 = 8;
 const COLLECTIONS: u8 = 9;
-const _: () = assert!(EXPIRY > LOCAL_INDEXES_MAX);
+const _: () = assert!(EXPIRY > LOCAL_INDEXES_MAX && *vector::SPACES.start() > COLLECTIONS);
 /// Bits of a stored key's first 8 bytes that hold the table's id.
 const TABLE_BITS: u32 = 56;
 
@@ -57,6 +59,7 @@ impl Space {
         [Self::Items, Self::Expiry, Self::Locks, Self::Decisions, Self::Collections]
             .into_iter()
             .chain((1..=LOCAL_INDEXES_MAX).map(Self::Local))
+            .chain(vector::SPACES.map(Self::Vectors))
     }
 
     /// The first 8 bytes of its stored keys, as a number.
@@ -64,7 +67,7 @@ impl Space {
         assert!(table.0 >> TABLE_BITS == 0, "ids of tables are counted from 1");
         let number = match self {
             Self::Items => 0,
-            Self::Local(number) => number,
+            Self::Local(number) | Self::Vectors(number) => number,
             Self::Expiry => EXPIRY,
             Self::Locks => LOCKS,
             Self::Decisions => DECISIONS,
@@ -190,6 +193,24 @@ pub fn query_range(
     let from = if from == Bound::Unbounded { Bound::Included(start) } else { from.map(key) };
     let to = if to == Bound::Unbounded { end } else { to.map(key) };
     Ok((from, to))
+}
+
+/// The stored keys of the entries that a vector search reads. `partition_key`: the value of the table's partition key, if the
+/// search is limited to one.
+///
+/// Errors: as [`query_range`].
+pub fn vector_range(
+    table: TableId,
+    index: &vector::VectorIndex,
+    partition_key: Option<&AttributeValue>,
+) -> Result<KeyRange, model::Error> {
+    let prefix = partition_key.map(|value| index.schema.table.partition_prefix(value)).transpose()?;
+    let start = stored_in(Space::Vectors(index.space), table, prefix.as_deref().unwrap_or(&[0; 8]));
+    let end = match prefix {
+        Some(_) => after_prefix(&start),
+        None => Some(prefixed(Space::Vectors(index.space).of(table) + 1, &[])),
+    };
+    Ok((Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded)))
 }
 
 /// The stored keys of the index entries that a query reads: those whose first key attributes have the values `equal`,

@@ -5,12 +5,12 @@
 //!
 //! | What the parent has | What the children get |
 //! |---|---|
-//! | items, entries of local indexes, decisions | those in their ranges |
+//! | items, entries of local and vector indexes, decisions | those in their ranges |
 //! | an open shard | an open shard each |
 //! | checkpoints | the first child gets all: transactions that acknowledge the parent's records go to its first hash |
 //! | keys in the expiry space | the first child keeps all, and drops foreign ones when they are due; the others add their own |
 //! | sizes | a share by the width of their ranges, corrected by a [`Recount`] |
-//! | positions of index feeds | all |
+//! | positions of index feeds, and of the backfills of vector indexes | all |
 //! | a history in the archive | the same one, from their birth on |
 
 use std::{
@@ -28,7 +28,7 @@ use super::{
 use crate::model::{
     HashRange,
     id::{Position, TableId},
-    lookup,
+    lookup, vector,
 };
 
 /// What a partition was like at its last change. Later entries do not touch this, so children are the same on every node,
@@ -67,6 +67,7 @@ pub struct Birth {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recount {
     items: IndexSize,
+    /// Also has the vector indexes.
     local_indexes: BTreeMap<u8, IndexSize>,
 }
 
@@ -75,7 +76,9 @@ impl Recount {
     pub fn added_keys(&self, space: Space) -> u64 {
         match space {
             Space::Items => self.items.items,
-            Space::Local(number) => self.local_indexes.get(&number).map_or(0, |size| size.items),
+            Space::Local(number) | Space::Vectors(number) => {
+                self.local_indexes.get(&number).map_or(0, |size| size.items)
+            }
             Space::Locks | Space::Expiry | Space::Decisions | Space::Collections => 0,
         }
     }
@@ -178,7 +181,7 @@ impl State {
     }
 }
 
-/// Counts a partition's items and the entries of its local indexes. `state` must be the one stored in `view`.
+/// Counts a partition's items and the entries of its local and vector indexes. `state` must be the one stored in `view`.
 pub fn recount<V: View + ?Sized>(
     view: &V,
     state: &State,
@@ -190,9 +193,11 @@ pub fn recount<V: View + ?Sized>(
         size.subtract(estimate);
         Ok::<_, Error<V::Error>>(size)
     };
-    let local = state.indexing.indexes.local().map(|(number, _)| {
+    let local = state.indexing.indexes.local().map(|(number, _)| (number, Space::Local(number)));
+    let vectors = vector::SPACES.filter(|number| state.indexing.sizes.contains_key(number));
+    let local = local.chain(vectors.map(|number| (number, Space::Vectors(number)))).map(|(number, space)| {
         let estimate = state.indexing.sizes.get(&number).copied().unwrap_or_default();
-        Ok((number, difference(Space::Local(number), estimate)?))
+        Ok((number, difference(space, estimate)?))
     });
     Ok(Recount {
         items: difference(Space::Items, IndexSize { items: state.items, bytes: state.bytes })?,
@@ -208,8 +213,10 @@ fn measure<V: View + ?Sized>(
 ) -> Result<IndexSize, Error<V::Error>> {
     let ((from, to), mut size) = (range_of(space, table, range), Ok(IndexSize::default()));
     let to = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    let is_packed = matches!(space, Space::Vectors(_));
+    let bytes_of = |value: &[u8]| if is_packed { Ok(value.len()) } else { lookup::item_size(value) };
     let read = view.range(Bound::Included(&from), to, false, &mut |_, stored| {
-        match (split(stored).and_then(|(_, item)| lookup::item_size(item)), &mut size) {
+        match (split(stored).and_then(|(_, value)| bytes_of(value)), &mut size) {
             (Ok(bytes), Ok(size)) => size.add(IndexSize { items: 1, bytes: bytes as u64 }),
             (Err(corrupt), _) => size = Err(corrupt),
             (Ok(_), Err(_)) => return ControlFlow::Break(()),

@@ -51,7 +51,17 @@ impl Store {
         let index = self.state.applied.map_or(0, |applied| applied.index + 1);
         let mut encoder = entry::Encoder::new(1, index);
         encoder.push(change);
-        let decoded = Entry::decode(encoder.finish()).expect("decodes");
+        self.apply_entry(index, encoder.finish());
+    }
+
+    /// The same for a control entry.
+    pub(crate) fn apply_control(&mut self, control: &Control) {
+        let index = self.state.applied.map_or(0, |applied| applied.index + 1);
+        self.apply_entry(index, entry::encode_control(1, index, control));
+    }
+
+    fn apply_entry(&mut self, index: u64, entry: Bytes) {
+        let decoded = Entry::decode(entry).expect("decodes");
         let mut writes = Vec::new();
         self.state
             .apply(

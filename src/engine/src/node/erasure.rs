@@ -95,6 +95,7 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
     match control {
         Control::Progress(_)
         | Control::BackfillExpiry { .. }
+        | Control::Vectors(_)
         | Control::Due(_)
         | Control::KnownCheckpoints { .. } => true,
         Control::OpenShard { .. }

@@ -14,6 +14,7 @@ pub(super) mod reporter;
 pub(super) mod rest;
 pub(super) mod term;
 mod throttle;
+mod vectors;
 
 use std::{
     collections::VecDeque,
@@ -384,6 +385,9 @@ impl ReplicaLoop {
                 Some(ReplicaRequest::BackfillExpiry(reply)) => {
                     self.propose_expiry_backfill(term, reply).await
                 }
+                Some(ReplicaRequest::VectorStep(reply)) => {
+                    Box::pin(self.propose_vector_step(term, reply)).await
+                }
                 Some(ReplicaRequest::Seal(request, reply)) => self.propose_seal(term, request, reply).await,
                 _ => {} // cancelled by the caller, or all were refused
             }
@@ -677,6 +681,7 @@ fn frees_space(control: &Control) -> bool {
         Control::Progress(_)
         | Control::Indexes(_)
         | Control::BackfillExpiry { .. }
+        | Control::Vectors(_)
         | Control::Due(_)
         | Control::Digest { .. }
         | Control::Misdated(_)

@@ -213,6 +213,7 @@ pub async fn import(caller: &Guarded, new: NewImport, echo: Echo) -> Result<(Rec
         created_ms: caller.now_ms(),
         key_schema,
         indexes,
+        vector_indexes: Vec::new(),
         options,
         stream: None,
         retention_ms: RETENTION_MS,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    catalog::{Catalog, Command, IndexCommand, NewIndex, Options, Table},
+    catalog::{Catalog, Command, IndexCommand, NewIndex, NewVectorIndex, Options, Table},
     model::{AttributeName, KeySchema, StreamViewType, TableName, id::TableId, limits::RETENTION_MS},
 };
 
@@ -18,6 +18,9 @@ pub struct Definition {
     pub key_schema: KeySchema,
     /// The local ones first, each kind in the order of creation.
     pub indexes: Vec<NewIndex>,
+    /// In the order of creation. Since format 17.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vector_indexes: Vec<NewVectorIndex>,
     pub options: Options,
     /// The stream that is on, and when it was requested.
     pub stream: Option<(StreamViewType, u64)>,
@@ -59,6 +62,7 @@ impl Definition {
             now_ms,
         };
         Command::Index(IndexCommand::CreateTable { table: Box::new(table), indexes: self.indexes.clone() })
+            .with_vector_indexes(self.vector_indexes.clone())
     }
 
     /// Names the settings that a restore without settings leaves behind; `None`: the table has none of them.
@@ -103,6 +107,9 @@ impl Catalog {
                 capacity: index.capacity,
             })
         });
+        let vector_indexes = table.vector_indexes_in_order().into_iter();
+        let vector_indexes = vector_indexes
+            .map(|(name, known)| NewVectorIndex { name: name.clone(), schema: known.index.schema.clone() });
         let stream = table.latest_stream().filter(|stream| stream.ended_ms == table.deleted_ms);
         Definition {
             table: table.id,
@@ -111,6 +118,7 @@ impl Catalog {
             created_ms: table.created_ms,
             key_schema: table.key_schema.clone(),
             indexes: indexes.collect(),
+            vector_indexes: vector_indexes.collect(),
             options: table.options.clone(),
             stream: stream.map(|stream| (stream.view_type, stream.stream_ms)),
             retention_ms: table.retention_ms,

@@ -116,6 +116,7 @@ fn table(parent: Option<ShardId>) -> Table {
         archiving: Default::default(),
         recoveries: 0,
         forks: Vec::new(),
+        vector_indexes: Default::default(),
         id: TABLE,
         name: TableName::parse("orders").expect("valid"),
         key_schema: schema(),

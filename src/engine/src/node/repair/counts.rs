@@ -1,6 +1,6 @@
 //! Proves by counting that the copy of a store has all keys of a partition.
 //!
-//! A partition counts its items, its locks and the entries of its local indexes. A new child of a split has only estimates for the
+//! A partition counts its items, its locks and the entries of its local and vector indexes. A new child of a split has only estimates for the
 //! items and the entries, until it has read them all once. Damage can prevent that. But the estimates of all children add up to the
 //! parent's exact counts. So the children are then counted together. If one was split again before it had counted, its own children
 //! count as siblings of the others.
@@ -42,7 +42,9 @@ enum Contribution {
 fn stated_count(state: &PartitionState, space: Space) -> Option<u64> {
     match space {
         Space::Items => Some(state.items),
-        Space::Local(number) => Some(state.indexing.sizes.get(&number).map_or(0, |size| size.items)),
+        Space::Local(number) | Space::Vectors(number) => {
+            Some(state.indexing.sizes.get(&number).map_or(0, |size| size.items))
+        }
         Space::Locks => Some(state.locks),
         Space::Expiry | Space::Decisions | Space::Collections => None,
     }
@@ -75,7 +77,8 @@ impl Proof {
             .iter()
             .find(|(partition, _)| partition.group == owner.group)
             .ok_or("its replica is gone")?;
-        let has_estimate = state.is_estimated && matches!(space, Space::Items | Space::Local(_));
+        let has_estimate =
+            state.is_estimated && matches!(space, Space::Items | Space::Local(_) | Space::Vectors(_));
         if !has_estimate {
             return Ok(Self { partitions: vec![owner.clone()], surplus: 0 });
         }

@@ -6,7 +6,7 @@
 //!
 //! An item that no replica can read would be missing without notice. So the copy is accepted only on evidence:
 //!
-//! - A partition counts its items, its locks and the entries of its local indexes. The copy must have exactly so many (`counts`).
+//! - A partition counts its items, its locks and the entries of its local and vector indexes. The copy must have exactly so many (`counts`).
 //! - The other spaces have no count. There, every replica must have sent what it can read.
 
 use std::{collections::BTreeMap, time::Duration};

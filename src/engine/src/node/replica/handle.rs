@@ -43,6 +43,8 @@ pub(crate) enum ReplicaRequest {
     Feed(Box<IndexFeedBatch>, ControlReply),
     /// Log expiry keys for the next items that were written before time to live was enabled.
     BackfillExpiry(ControlReply),
+    /// Log the next step of filling or clearing a vector index.
+    VectorStep(ControlReply),
     /// Log the seal of a split.
     Seal(SealRequest, ControlReply),
     /// Log restored items.
@@ -94,6 +96,7 @@ impl ReplicaRequest {
             | Self::Feed(_, reply)
             | Self::Fill(_, reply)
             | Self::BackfillExpiry(reply)
+            | Self::VectorStep(reply)
             | Self::Seal(_, reply) => drop(reply.send(Err(error))),
         }
     }

@@ -218,6 +218,7 @@ mod tests {
             archiving: Default::default(),
             recoveries: 0,
             forks: Vec::new(),
+            vector_indexes: Default::default(),
         }
     }
 
