@@ -88,6 +88,7 @@ pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;
 pub use routing::request::Vitals;
 pub use routing::service::PeerService;
+pub(crate) use routing::vectors::search as search_vectors;
 pub use scrub::{ScrubSettings, start_everywhere as start_scrub};
 pub use shards::{
     RecordsPage, ShardView,

@@ -25,4 +25,5 @@ pub(super) mod request;
 pub(super) mod service;
 pub(super) mod transactions;
 pub(super) mod turns;
+pub(super) mod vectors;
 mod wire;

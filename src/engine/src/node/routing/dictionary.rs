@@ -29,6 +29,7 @@ impl Leaves for AnyRequest {
             Self::Step(step) => step.visit(visit),
             Self::Get(GetItems { projection, .. }) => projection.visit(visit),
             Self::Read(read) => read.select.visit(visit),
+            Self::SearchVectors(page) => page.search.visit(visit),
             _ => {}
         }
     }
@@ -63,7 +64,7 @@ impl AnyRequest {
         match self {
             Self::Write(WriteItems(writes)) => writes.iter().any(has_any),
             Self::Get(GetItems { projection, .. }) => projection.is_some(),
-            Self::Step(_) | Self::Read(_) => true,
+            Self::Step(_) | Self::Read(_) | Self::SearchVectors(_) => true,
             _ => false,
         }
     }

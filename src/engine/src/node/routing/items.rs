@@ -74,6 +74,14 @@ impl ForwardedWrites {
         }
     }
 
+    /// An index of the log that includes the last forwarded write in a range of stored keys.
+    pub(super) fn index_of_range(&self, (from, to): &KeyRange) -> u64 {
+        match self.slot(key_of(from)) {
+            Some(slot) if table_and_hash(key_of(from)) == table_and_hash(key_of(to)) => max_index([slot]),
+            _ => max_index(&self.0),
+        }
+    }
+
     fn slot(&self, key: &[u8]) -> Option<&AtomicU64> {
         table_and_hash(key).map(|(_, hash)| &self.0[hash as usize % SLOTS])
     }
@@ -84,7 +92,7 @@ fn max_index<'a>(slots: impl IntoIterator<Item = &'a AtomicU64>) -> u64 {
 }
 
 /// The stored key at which a range begins or ends; empty if it is unbounded.
-fn key_of(bound: &Bound<Bytes>) -> &[u8] {
+pub(super) fn key_of(bound: &Bound<Bytes>) -> &[u8] {
     match bound {
         Bound::Included(key) | Bound::Excluded(key) => key,
         Bound::Unbounded => &[],
@@ -139,11 +147,7 @@ impl PartitionRequest for ItemPageRequest {
     }
 
     fn min_index(&self, forwarded: &ForwardedWrites) -> u64 {
-        let (from, to) = &self.range;
-        match forwarded.slot(key_of(from)) {
-            Some(slot) if table_and_hash(key_of(from)) == table_and_hash(key_of(to)) => max_index([slot]),
-            _ => max_index(&forwarded.0),
-        }
+        forwarded.index_of_range(&self.range)
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Page, Error> {
@@ -260,10 +264,10 @@ impl Node {
         Ok((items, bytes))
     }
 
-    /// The sizes of a table's local indexes, by number; may be slightly out of date.
+    /// The sizes of a table's local and vector indexes, by the numbers of their spaces; may be slightly out of date.
     pub(crate) async fn local_index_sizes(&self, table: &Table) -> Result<BTreeMap<u8, IndexSize>, Error> {
         let mut sizes: BTreeMap<u8, IndexSize> = BTreeMap::new();
-        if table.indexes_in_order(true).is_empty() {
+        if table.indexes_in_order(true).is_empty() && table.vector_indexes.is_empty() {
             return Ok(sizes);
         }
         let requests = table.partitions.iter().map(|group| self.send(*group, GetLocalIndexSizes));
@@ -400,7 +404,7 @@ impl Node {
         let started = Instant::now();
         // A part that was looked up before a split reaches a child only once this node's catalog knows the split.
         let page = loop {
-            match self.read_parts(&self.split_by_partition(&read)?, &read).await {
+            match self.read_parts(&self.split_by_partition(&read.range, read.reverse)?, &read).await {
                 Err(Error::Moved) if started.elapsed() < RETRY_WINDOW => {}
                 page => break page?,
             }
@@ -410,8 +414,8 @@ impl Node {
     }
 
     /// Splits the range of keys by partition, in the order of reading.
-    fn split_by_partition(&self, read: &ItemPageRequest) -> Result<Vec<KeyRange>, Error> {
-        let (from, to) = &read.range;
+    pub(super) fn split_by_partition(&self, keys: &KeyRange, reverse: bool) -> Result<Vec<KeyRange>, Error> {
+        let (from, to) = keys;
         let (id, first) = parse_key(key_of(from))?;
         let last =
             table_and_hash(key_of(to)).filter(|(table, _)| *table == id).map_or(u64::MAX, |(_, hash)| hash);
@@ -423,10 +427,10 @@ impl Node {
             .filter(|range| range.first <= last && first <= range.last)
             .collect();
         hashes.sort_by_key(|range| range.first);
-        if read.reverse {
+        if reverse {
             hashes.reverse();
         }
-        Ok(hashes.into_iter().filter_map(|hashes| part_of(&read.range, hashes)).collect())
+        Ok(hashes.into_iter().filter_map(|hashes| part_of(keys, hashes)).collect())
     }
 
     /// Reads parts in order into one page. While they hold few items, it reads several at once.

@@ -17,15 +17,15 @@ use watertable_core::{
         id::{GroupId, NodeId, Position},
     },
     partition::{
-        Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, Page, ProjectedItem,
-        RecentCalls, StepResult, TransactionStep,
+        Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, NeighborPage, Page,
+        ProjectedItem, RecentCalls, StepResult, TransactionStep,
     },
     planner::Plan,
     stream::{Coverage, Cursor, Rollover},
 };
 use watertable_objects as objects;
 
-use super::{broadcast, catalog, partition, request::*};
+use super::{broadcast, catalog, partition, request::*, vectors::SearchPage};
 use crate::{
     node::{
         Error, GetCoverage, Node,
@@ -154,6 +154,7 @@ requests! {
         AskForDigests(AskForDigests) -> Mark(u64),
         Digest(GetDigest) -> Digest(DigestState),
         Distrust(Distrust) -> Filled(#[serde(skip)] ()),
+        SearchVectors(SearchPage) -> Neighbors(NeighborPage),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),
