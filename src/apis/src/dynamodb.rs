@@ -32,6 +32,8 @@ mod streams;
 mod tables;
 mod tags;
 mod transactions;
+mod vector_indexes;
+mod vector_search;
 mod warm;
 
 pub(crate) use absent::alternative;

@@ -26,6 +26,7 @@ mod subscribe;
 mod tables;
 mod transactions;
 mod triggers;
+mod vectors;
 
 pub(crate) use error::status;
 pub(crate) use items::named_attempt;

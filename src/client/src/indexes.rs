@@ -73,13 +73,7 @@ impl Index {
     }
 
     pub(super) fn to_wire(&self) -> v1::Index {
-        let (kind, names) = match &self.projected {
-            Projected::All => (v1::ProjectionType::All, Vec::new()),
-            Projected::KeysOnly => (v1::ProjectionType::KeysOnly, Vec::new()),
-            Projected::Include(names) => {
-                (v1::ProjectionType::Include, names.iter().map(ToString::to_string).collect())
-            }
-        };
+        let (kind, names) = projection_to_wire(&self.projected);
         v1::Index {
             index_name: self.name.to_string(),
             kind: self.kind.into(),
@@ -91,14 +85,7 @@ impl Index {
     }
 
     fn from_wire(index: v1::Index) -> Result<Self, Error> {
-        let names = index.non_key_attributes.iter().map(|name| AttributeName::parse(name));
-        let projected = match index.projection_type() {
-            v1::ProjectionType::All | v1::ProjectionType::Unspecified => Projected::All,
-            v1::ProjectionType::KeysOnly => Projected::KeysOnly,
-            v1::ProjectionType::Include => {
-                Projected::Include(names.collect::<Result<_, _>>().map_err(Error::malformed)?)
-            }
-        };
+        let projected = projection_from_wire(index.projection_type(), &index.non_key_attributes)?;
         let kind = index.kind();
         let read =
             |keys: Vec<v1::KeyAttribute>| keys.into_iter().map(attribute_from_wire).collect::<Result<_, _>>();
@@ -110,6 +97,27 @@ impl Index {
             projected,
         })
     }
+}
+
+pub(super) fn projection_to_wire(projected: &Projected) -> (v1::ProjectionType, Vec<String>) {
+    match projected {
+        Projected::All => (v1::ProjectionType::All, Vec::new()),
+        Projected::KeysOnly => (v1::ProjectionType::KeysOnly, Vec::new()),
+        Projected::Include(names) => {
+            (v1::ProjectionType::Include, names.iter().map(ToString::to_string).collect())
+        }
+    }
+}
+
+pub(super) fn projection_from_wire(kind: v1::ProjectionType, names: &[String]) -> Result<Projected, Error> {
+    Ok(match kind {
+        v1::ProjectionType::All | v1::ProjectionType::Unspecified => Projected::All,
+        v1::ProjectionType::KeysOnly => Projected::KeysOnly,
+        v1::ProjectionType::Include => {
+            let names = names.iter().map(|name| AttributeName::parse(name));
+            Projected::Include(names.collect::<Result<_, _>>().map_err(Error::malformed)?)
+        }
+    })
 }
 
 impl TableIndex {
@@ -156,7 +164,11 @@ impl Client {
     /// # }
     /// ```
     pub async fn create_index(&self, table: &TableName, index: &Index) -> Result<Table, Error> {
-        let request = v1::CreateIndexRequest { table_name: table.to_string(), index: Some(index.to_wire()) };
+        let request = v1::CreateIndexRequest {
+            table_name: table.to_string(),
+            index: Some(index.to_wire()),
+            vector_index: None,
+        };
         let answer: v1::CreateIndexResponse = self.call(Method::CREATE_INDEX, Target::Any, &request).await?;
         described(answer.table)
     }
@@ -164,20 +176,25 @@ impl Client {
     /// Describes the indexes of a table with their sizes, and with how much of the table is copied into new ones.
     /// Takes longer than `describe_table`, which leaves that out.
     pub async fn describe_indexes(&self, table: &TableName) -> Result<Vec<TableIndex>, Error> {
+        Ok(self.measure_table(table).await?.indexes)
+    }
+
+    /// Describes a table like `describe_table`, with the sizes and the progress of its indexes and vector indexes.
+    pub async fn measure_table(&self, table: &TableName) -> Result<Table, Error> {
         let request = v1::DescribeTableRequest { table_name: table.to_string(), measure_indexes: true };
         let answer: v1::DescribeTableResponse =
             self.call(Method::DESCRIBE_TABLE, Target::Any, &request).await?;
-        Ok(described(answer.table)?.indexes)
+        described(answer.table)
     }
 
-    /// Deletes a global index.
+    /// Deletes a global index or a vector index.
     pub async fn delete_index(&self, table: &TableName, index: &TableName) -> Result<Table, Error> {
         let request = v1::DeleteIndexRequest { table_name: table.to_string(), index_name: index.to_string() };
         let answer: v1::DeleteIndexResponse = self.call(Method::DELETE_INDEX, Target::Any, &request).await?;
         described(answer.table)
     }
 
-    /// Waits until an index can be read. Errors: `Unavailable` after `timeout`.
+    /// Waits until an index or a vector index can be read. Errors: `Unavailable` after `timeout`.
     pub async fn wait_index(
         &self,
         table: &TableName,
@@ -186,8 +203,9 @@ impl Client {
     ) -> Result<Table, Error> {
         self.wait(timeout, format!("index {index} of table {table} did not become active"), async || {
             let table = self.describe_table(table).await?;
-            let is_active = table.index(index).is_some_and(|index| index.status == IndexStatus::Active);
-            Ok(is_active.then_some(table))
+            let status = table.index(index).map(|known| known.status);
+            let status = status.or_else(|| table.vector_index(index).map(|known| known.status));
+            Ok((status == Some(IndexStatus::Active)).then_some(table))
         })
         .await
     }

@@ -69,6 +69,7 @@ mod table;
 mod tables;
 mod transactions;
 mod triggers;
+mod vectors;
 
 use std::collections::BTreeMap;
 use std::sync::{
@@ -106,6 +107,7 @@ pub use table::{NewTable, Partition, Table};
 pub use tonic::Code;
 pub use transactions::Transaction;
 pub use triggers::*;
+pub use vectors::{SearchResult, TableVectorIndex, VectorIndex, VectorSearch};
 
 pub use watertable_core::access::Credentials;
 pub use watertable_wire::rpc::Authorities;

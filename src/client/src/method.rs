@@ -49,6 +49,8 @@ methods! {
     QUERY = "Items/Query", Read;
     /// A page of a table.
     SCAN = "Items/Scan", Read;
+    /// Searches a vector index.
+    SEARCH_VECTORS = "Items/SearchVectors", Read;
     /// Up to 64 calls on single items. It is never repeated, but its calls are.
     BUNDLE = "Items/Bundle", Write;
     /// Up to 100 writes, all or none.

@@ -48,6 +48,8 @@ pub struct Table {
     pub latest_stream_label: Option<String>,
     /// Its secondary indexes: the local ones first, in the order of their creation.
     pub indexes: Vec<TableIndex>,
+    /// Its vector indexes, in the order of their creation.
+    pub vector_indexes: Vec<super::TableVectorIndex>,
     /// The attribute with the time at which an item is deleted, if its items expire.
     pub time_to_live: Option<AttributeName>,
     /// Its partitions, ordered by hash.
@@ -83,7 +85,9 @@ impl Table {
         let time_to_live = table.time_to_live.filter(|expiry| expiry.enabled);
         let time_to_live =
             time_to_live.map(|expiry| AttributeName::parse(&expiry.attribute_name)).transpose();
+        let vector_indexes = table.vector_indexes.into_iter().map(super::TableVectorIndex::from_wire);
         Ok(Self {
+            vector_indexes: vector_indexes.collect::<Result<_, _>>()?,
             name: TableName::parse(&table.table_name).map_err(Error::malformed)?,
             id: table.table_id,
             arn: table.table_arn,

@@ -9,7 +9,7 @@ use watertable_core::model::{AttributeName, TableName};
 use watertable_wire::rpc::{CLUSTER_HEADER, NO_CLUSTER, is_of_tls, wire::v1};
 
 use super::{
-    Client, ClusterPlan, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus,
+    Client, ClusterPlan, ClusterStatus, Index, NewTable, StreamViewType, Table, TableStatus, VectorIndex,
     call::{Reply, Target, cluster_of, result_of},
     error::{Error, Kind},
     method::Method,
@@ -24,6 +24,15 @@ const LOOK_MAX: Duration = Duration::from_millis(250);
 impl Client {
     /// Creates a table. It can be used once `wait_active` returns.
     pub async fn create_table(&self, table: &NewTable) -> Result<Table, Error> {
+        self.create_table_with_vector_indexes(table, &[]).await
+    }
+
+    /// Creates a table that has vector indexes from the start.
+    pub async fn create_table_with_vector_indexes(
+        &self,
+        table: &NewTable,
+        vector_indexes: &[VectorIndex],
+    ) -> Result<Table, Error> {
         let request = v1::CreateTableRequest {
             table_name: table.name.to_string(),
             key_schema: Some(key_to_wire(&table.key)),
@@ -34,9 +43,17 @@ impl Client {
             retention_ms: table.retention_ms,
             indexes: table.indexes.iter().map(Index::to_wire).collect(),
             record_writers: false,
+            vector_indexes: vector_indexes.iter().map(VectorIndex::to_wire).collect(),
         };
         let answer: v1::CreateTableResponse = self.call(Method::CREATE_TABLE, Target::Any, &request).await?;
-        described(answer.table)
+        let created = described(answer.table)?;
+        if created.vector_indexes.len() < vector_indexes.len() {
+            let name = &table.name;
+            let message =
+                format!("table {name} was created without its vector indexes: the node is too old for them");
+            return Err(Error::local(Kind::Rejected, message));
+        }
+        Ok(created)
     }
 
     /// Describes a table. Errors: `Rejected` if it does not exist (`Error::is_not_found`).

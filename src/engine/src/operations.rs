@@ -47,6 +47,8 @@ mod target;
 pub mod transactions;
 pub mod triggers;
 pub mod undo;
+pub mod vector_indexes;
+pub mod vector_search;
 
 use crate::node::Error;
 

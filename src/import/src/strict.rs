@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{Receiver, Sender};
 use watertable_core::{
     catalog::archive::{Compression, FileFormat, Import},
     model::{AttributeName, AttributeValue, Item, KeyType, Number, codec},
-    partition::check_put,
+    partition::{check_put, check_vectors},
 };
 
 use super::{Limits, compression::unpack, entry::refuse, json};
@@ -95,7 +95,10 @@ impl StrictReader {
                 .and_then(|()| definition.key_schema.key_of_item(&item))
                 .map_err(|it| it.to_string())?;
             check_put(definition.indexes.iter().map(|index| (&index.name, &index.schema)), &item, false)?;
-            Ok((Bytes::copy_from_slice(key.as_bytes()), codec::encoded(&item)))
+            let encoded = codec::encoded(&item);
+            let vector_indexes = definition.vector_indexes.iter().map(|index| (&index.name, &index.schema));
+            check_vectors(vector_indexes, &encoded, None).map_err(|corrupt| corrupt.to_string())??;
+            Ok((Bytes::copy_from_slice(key.as_bytes()), encoded))
         });
         match checked {
             Ok((key, item)) => {
@@ -157,8 +160,12 @@ impl StrictReader {
         let definition = &self.import.target.definition;
         let of_indexes =
             definition.indexes.iter().flat_map(|it| it.schema.partition.iter().chain(&it.schema.sort));
-        let keys: Vec<_> =
-            of_indexes.chain([&definition.key_schema.partition]).chain(&definition.key_schema.sort).collect();
+        let searched = definition.vector_indexes.iter().flat_map(|index| index.schema.search_attributes());
+        let keys: Vec<_> = of_indexes
+            .chain(searched)
+            .chain([&definition.key_schema.partition])
+            .chain(&definition.key_schema.sort)
+            .collect();
         let column = |name: &[u8]| {
             let name = AttributeName::parse(std::str::from_utf8(name).ok()?).ok()?;
             let kind = keys.iter().find(|key| key.name == name).map_or(KeyType::S, |key| key.kind);

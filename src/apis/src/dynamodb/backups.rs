@@ -112,6 +112,11 @@ fn features_out(object: &mut Object<'_>, table: &Definition) -> Result<(), Corru
             }
         })?;
     }
+    if !table.vector_indexes.is_empty() {
+        object.objects("VectorIndexes", &table.vector_indexes, |object, index| {
+            super::vector_indexes::definition_out(object, &index.name, &index.schema)
+        })?;
+    }
     if let Some((view_type, _)) = table.stream {
         object.object("StreamDescription", |object| {
             object.boolean("StreamEnabled", true);

@@ -10,7 +10,7 @@ use super::{
         At, Checked,
         violations::{Violations, Wording},
     },
-    statements, streams, tables, tags, transactions,
+    statements, streams, tables, tags, transactions, vector_search,
 };
 use crate::aws::error::Fault;
 
@@ -145,6 +145,7 @@ operations! {
     (TABLES, "RestoreTableFromBackup", Model) => restores::from_backup,
     (TABLES, "RestoreTableToPointInTime", Model) => restores::to_point_in_time,
     (TABLES, "Scan", Item) => items::scan,
+    (TABLES, "SearchVectors", Model) => vector_search::search,
     (TABLES, "TagResource", Model) => tags::tag,
     (TABLES, "TransactGetItems", Transaction) => transactions::get,
     (TABLES, "UntagResource", Model) => tags::untag,

@@ -30,7 +30,7 @@ use super::{
         SSESpecification,
     },
     shape::{
-        Shaped, Unread,
+        Shaped,
         constraints::{
             BillingMode, CsvDelimiter, CsvHeaderList, ExportFormat, ExportType, ExportViewType,
             InputCompressionType, InputFormat, JobArn, JobsLimit, KeySchema, S3Bucket, S3Prefix,
@@ -39,7 +39,7 @@ use super::{
         given, optional_word, structure,
         violations::invalid,
     },
-    tables::{is_given, refuse},
+    vector_indexes::{self, VectorIndex},
 };
 use crate::aws::error::Fault;
 
@@ -110,7 +110,7 @@ structure! { TableCreationParameters {
     on_demand_throughput: "OnDemandThroughput" optional OnDemandThroughput,
     encryption: "SSESpecification" optional SSESpecification,
     global_indexes: "GlobalSecondaryIndexes" optional List<GlobalSecondaryIndex>,
-    vector_indexes: "VectorIndexes" optional List<Unread>,
+    vector_indexes: "VectorIndexes" optional List<VectorIndex>,
 }}
 
 structure! { DescribeExport {
@@ -224,11 +224,17 @@ pub(super) async fn import(caller: &Guarded, request: ImportTable, body: &[u8]) 
         ("ION", None) => FileFormat::Ion,
         (_, None) => FileFormat::Json,
     };
-    refuse("VectorIndexes", is_given(&table.vector_indexes))?;
     let billing = billing(optional_word(&table.billing_mode), table.throughput)?;
     let (keys, is_provisioned) = (table.key_schema.map(|schema| schema.0.0), billing != Billing::OnDemand);
-    let (key_schema, indexes) =
-        indexes::of_new_table(table.attribute_definitions, keys, None, table.global_indexes, is_provisioned)?;
+    let vectors = vector_indexes::specs(table.vector_indexes);
+    let (key_schema, indexes, vector_indexes) = indexes::of_new_table(
+        table.attribute_definitions,
+        keys,
+        None,
+        table.global_indexes,
+        vectors,
+        is_provisioned,
+    )?;
     let new = NewImport {
         bucket: given(source.bucket).0.0,
         prefix: source.prefix.map(|prefix| prefix.0.0).unwrap_or_default(),
@@ -241,6 +247,7 @@ pub(super) async fn import(caller: &Guarded, request: ImportTable, body: &[u8]) 
         name: model::TableName::parse(&given(table.table_name).0.0)?,
         key_schema,
         indexes,
+        vector_indexes,
         options: Options {
             billing,
             on_demand_throughput: maximum(table.on_demand_throughput).map(check_maximum).transpose()?,

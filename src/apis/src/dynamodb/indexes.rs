@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use watertable_core::{
-    catalog::{Billing, IndexCapacity, NewIndex, Table, TableIndex, TableStatus},
+    catalog::{Billing, IndexCapacity, NewIndex, NewVectorIndex, Table, TableIndex, TableStatus},
     model::{AttributeName, Corrupt, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
     partition::{IndexLocation, IndexSize},
     stream::table_arn,
@@ -13,8 +13,9 @@ use watertable_core::{
 use watertable_engine::{
     node::Error,
     operations::{
-        indexes::{Definitions, Elements, IndexSpec, ProjectionSpec, check_added, check_all, key_attributes},
+        indexes::{Definitions, Elements, IndexSpec, ProjectionSpec, check_added, check_all},
         tables::{IndexChange, IndexChanges},
+        vector_indexes::VectorIndexSpec,
     },
 };
 
@@ -29,6 +30,7 @@ use super::{
         given,
         violations::{invalid, invalid_parameter, missing},
     },
+    vector_indexes::{self, VectorIndexUpdate},
     warm,
 };
 
@@ -104,7 +106,7 @@ fn check_length(keys: &Elements, max: usize) -> Result<(), Error> {
     )))
 }
 
-fn projection(projection: Option<Projection>) -> ProjectionSpec {
+pub(super) fn projection(projection: Option<Projection>) -> ProjectionSpec {
     let Projection { kind, names } = given(projection);
     let names = names.map(|names| names.0.0.into_iter().map(|name| name.0.0).collect());
     ProjectionSpec { kind: kind.map(|kind| kind.0.0), names }
@@ -116,8 +118,9 @@ pub(super) fn of_new_table(
     schema: Option<Vec<KeySchemaElement>>,
     locals: Option<List<LocalSecondaryIndex>>,
     globals: Option<List<GlobalSecondaryIndex>>,
+    vectors: Vec<VectorIndexSpec>,
     is_provisioned: bool,
-) -> Result<(KeySchema, Vec<NewIndex>), Error> {
+) -> Result<(KeySchema, Vec<NewIndex>, Vec<NewVectorIndex>), Error> {
     let defined = definitions(defined.ok_or_else(|| missing("attributeDefinitions"))?)?;
     let schema = elements(schema.ok_or_else(|| missing("keySchema"))?);
     check_length(&schema, 2)?;
@@ -133,7 +136,8 @@ pub(super) fn of_new_table(
     let keys: Vec<&Elements> =
         std::iter::once(&schema).chain(requested.iter().map(|index| &index.keys)).collect();
     check_defined(&defined, &keys)?;
-    check_used(&defined, &keys)?;
+    vectors.iter().try_for_each(|index| index.check_defined(&defined))?;
+    check_used(&defined, &keys, &vectors)?;
     for (kind, is_empty) in [("LocalSecondaryIndexes", empty_local), ("GlobalSecondaryIndexes", empty_global)]
     {
         if is_empty {
@@ -146,7 +150,8 @@ pub(super) fn of_new_table(
     let sort = schema.get(1).map(|(name, _)| key(name)).transpose()?;
     let table = KeySchema { partition: key(&schema[0].0)?, sort };
     let indexes = check_all(requested, &table, &defined)?;
-    Ok((table, indexes))
+    let vectors = vectors.into_iter().map(|index| index.check(&table, &defined)).collect::<Result<_, _>>()?;
+    Ok((table, indexes, vectors))
 }
 
 /// Checks the roles of a table's key: HASH, or HASH and RANGE, with different names.
@@ -179,13 +184,14 @@ fn check_defined(defined: &Definitions, keys: &[&Elements]) -> Result<(), Error>
     )))
 }
 
-fn check_used(defined: &Definitions, keys: &[&Elements]) -> Result<(), Error> {
-    let used: BTreeSet<&str> =
-        keys.iter().flat_map(|keys| keys.iter()).map(|(name, _)| name.as_str()).collect();
+fn check_used(defined: &Definitions, keys: &[&Elements], vectors: &[VectorIndexSpec]) -> Result<(), Error> {
+    let in_keys = keys.iter().flat_map(|keys| keys.iter()).map(|(name, _)| name);
+    let in_search_schemas = vectors.iter().flat_map(VectorIndexSpec::search_names);
+    let used: BTreeSet<&str> = in_keys.chain(in_search_schemas).map(String::as_str).collect();
     if used.len() == defined.len() {
         return Ok(());
     }
-    if keys.len() == 1 {
+    if keys.len() == 1 && vectors.is_empty() {
         return Err(invalid_parameter(
             "Number of attributes in KeySchema does not exactly match number of attributes defined in \
              AttributeDefinitions",
@@ -205,9 +211,10 @@ pub(super) fn is_change(update: &UpdateGlobalSecondaryIndexAction) -> bool {
     update.throughput.is_some() || update.on_demand_throughput.is_some() || update.warm_throughput.is_some()
 }
 
-/// Checks the changes of a table's global indexes.
+/// Checks the changes of a table's global indexes and vector indexes.
 pub(super) fn of_update(
     updates: Vec<GlobalSecondaryIndexUpdate>,
+    vector_updates: Vec<VectorIndexUpdate>,
     defined: Option<List<AttributeDefinition>>,
     table: &Table,
     billing: Billing,
@@ -244,6 +251,10 @@ pub(super) fn of_update(
         } else {
             changes.push(IndexChange::Delete(name));
         }
+    }
+    let defined = defined.unwrap_or_default();
+    for update in vector_updates {
+        changes.push(vector_indexes::of_update(update, &defined, table)?);
     }
     if changes.len() > 1 {
         return Err(Error::LimitExceeded(
@@ -320,7 +331,7 @@ pub(super) fn check_all_booked(updates: &[GlobalSecondaryIndexUpdate], table: &T
 
 pub(super) fn definitions_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
     let keys: BTreeMap<&AttributeName, KeyType> =
-        key_attributes(table).map(|key| (&key.name, key.kind)).collect_tree();
+        table.key_attributes().map(|key| (&key.name, key.kind)).collect_tree();
     object.objects("AttributeDefinitions", keys, |object, (name, kind)| {
         object.text("AttributeName", name.as_str());
         object.text("AttributeType", kind.type_name());
@@ -336,8 +347,15 @@ pub(super) type Changing = BTreeMap<String, &'static str>;
 
 /// A table as the response to a change of its indexes shows it. Here the change is done by then, but DynamoDB has only begun.
 pub(super) fn just_begun(before: Table, mut after: Table) -> (Table, TableStatus, Changing) {
-    let is_same = before.indexes.len() == after.indexes.len();
+    let count = |table: &Table| table.indexes.len() + table.vector_indexes.len();
+    let is_same = count(&before) == count(&after);
     let mut changing = Changing::new();
+    for (name, old) in before.vector_indexes {
+        after.vector_indexes.entry(name.clone()).or_insert_with(|| {
+            changing.insert(name, "DELETING");
+            old
+        });
+    }
     for (name, old) in before.indexes {
         match after.indexes.get_mut(&name) {
             None => {
@@ -400,8 +418,12 @@ pub(super) fn key_schema_out<'a>(
 /// Describes the keys and the projection of an index.
 pub(super) fn index_out(object: &mut Object<'_>, schema: &IndexSchema) -> Result<(), Corrupt> {
     key_schema_out(object, &schema.partition, &schema.sort)?;
+    projection_out(object, &schema.projected)
+}
+
+pub(super) fn projection_out(object: &mut Object<'_>, projected: &Projected) -> Result<(), Corrupt> {
     object.object("Projection", |object| {
-        match &schema.projected {
+        match projected {
             Projected::All => object.text("ProjectionType", "ALL"),
             Projected::KeysOnly => object.text("ProjectionType", "KEYS_ONLY"),
             Projected::Include(names) => {

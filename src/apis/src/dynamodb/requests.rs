@@ -1,6 +1,6 @@
 //! The requests of the DynamoDB protocol, member by member, as in AWS's service models. The members of requests for items
-//! and of indexes stand in the order in which DynamoDB lists their violations. Members we do not support yet (vector indexes, global
-//! tables) are listed as `Unread`, so that requests with them are rejected instead of misunderstood.
+//! and of indexes stand in the order in which DynamoDB lists their violations. Members of global tables, which Watertable does not
+//! have, are listed as `Unread`, so that requests with them are rejected instead of misunderstood.
 
 use super::{
     json::{Attributes, Boolean, List, Long, Map, Text, Timestamp, Value},
@@ -20,6 +20,7 @@ use super::{
         },
         structure,
     },
+    vector_indexes::{VectorIndex, VectorIndexUpdate},
 };
 
 // ---- tables
@@ -42,7 +43,7 @@ structure! { CreateTable {
     on_demand_throughput: "OnDemandThroughput" optional OnDemandThroughput,
     global_table_source: "GlobalTableSourceArn" optional Unread,
     global_table_mode: "GlobalTableSettingsReplicationMode" optional Unread,
-    vector_indexes: "VectorIndexes" optional List<Unread>,
+    vector_indexes: "VectorIndexes" optional List<VectorIndex>,
 }}
 
 structure! { AttributeDefinition {
@@ -140,7 +141,7 @@ structure! { UpdateTable {
     warm_throughput: "WarmThroughput" optional WarmThroughput,
     global_table_mode: "GlobalTableSettingsReplicationMode" optional Unread,
     disassociation: "DisassociationProtectionEnabled" optional Unread,
-    vector_indexes: "VectorIndexUpdates" optional List<Unread>,
+    vector_indexes: "VectorIndexUpdates" optional List<VectorIndexUpdate>,
 }}
 
 structure! {

@@ -29,12 +29,13 @@ use super::{
         SSESpecification,
     },
     shape::{
-        Shaped, Unread,
+        Shaped,
         constraints::{BackupArn, BillingMode, TableArn, TableName},
         given, optional_word, structure,
         violations::{invalid, missing},
     },
-    tables::{described, is_given, refuse},
+    tables::described,
+    vector_indexes::{self, VectorIndex},
 };
 
 structure! {
@@ -52,7 +53,7 @@ structure! {
     throughput: "ProvisionedThroughputOverride" optional ProvisionedThroughput,
     on_demand_throughput: "OnDemandThroughputOverride" optional OnDemandThroughput,
     encryption: "SSESpecificationOverride" optional SSESpecification,
-    vector_indexes: "VectorIndexOverride" optional List<Unread>,
+    vector_indexes: "VectorIndexOverride" optional List<VectorIndex>,
 }}
 
 fn invalid_request(why: &str) -> Error {
@@ -79,7 +80,6 @@ pub(super) async fn to_point_in_time(caller: &Guarded, mut request: RestoreTable
 }
 
 async fn restore(caller: &Guarded, source: RestoreSource, mut request: RestoreTable) -> Response {
-    refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     let mut planned =
         restores::plan(caller, source, &given(request.target.take()).0.0, restores::Extras::default())
             .await?;
@@ -129,6 +129,9 @@ fn apply_overrides(request: RestoreTable, table: &mut Definition) -> Result<(), 
                 index.name
             )));
         }
+    }
+    if let Some(requested) = request.vector_indexes {
+        table.vector_indexes = vector_indexes::kept(table, requested)?;
     }
     let mut names = std::collections::BTreeSet::new();
     match table.indexes.iter().find(|index| !names.insert(&index.name)) {

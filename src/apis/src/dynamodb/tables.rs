@@ -1,5 +1,4 @@
-//! Operations on tables in the DynamoDB protocol. Vector indexes and global tables are not supported
-//! yet: requests for them are rejected as a whole.
+//! Operations on tables in the DynamoDB protocol. Global tables are not supported: requests for them are rejected as a whole.
 
 use watertable_core::{
     catalog::{Billing, Maximum, Options, OptionsChange, Table, TableStatus, archive::Restore},
@@ -34,7 +33,7 @@ use super::{
         violations::{invalid, invalid_parameter},
     },
     tags::tags,
-    warm,
+    vector_indexes, warm,
 };
 
 /// Quotas of an account. Source: Amazon DynamoDB Developer Guide, "Service, account, and table quotas".
@@ -97,7 +96,8 @@ pub(super) async fn described(
         TableStatus::Active | TableStatus::Updating => tables::size(caller, table).await.unwrap_or_default(),
         TableStatus::Creating | TableStatus::Deleting => IndexSize::default(),
     };
-    let sizes = match status == TableStatus::Active && !table.indexes.is_empty() {
+    let has_indexes = !table.indexes.is_empty() || !table.vector_indexes.is_empty();
+    let sizes = match status == TableStatus::Active && has_indexes {
         true => tables::index_sizes(caller, table).await.unwrap_or_default(),
         false => Sizes::default(),
     };
@@ -114,6 +114,7 @@ pub(super) async fn described(
             object.text("TableId", &tables::uuid(caller, table));
             options_out(object, &table.options, caller.now_ms())?;
             indexes::indexes_out(object, table, &sizes, status, changing)?;
+            vector_indexes::indexes_out(object, table, &sizes, status, changing)?;
             restore.map_or(Ok(()), |restore| summary_out(object, restore))?;
             stream_out(object, table)
         })
@@ -124,21 +125,22 @@ pub(super) async fn described(
 
 pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
     let name = tables::parse_name(&given(request.table_name).0.0)?.to_string();
-    refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     refuse("Global tables", request.global_table_source.is_some() || request.global_table_mode.is_some())?;
     let policy = request.resource_policy.map(|text| policies::parse(caller, &text.0, false)).transpose()?;
     let billing = billing(optional_word(&request.billing_mode), request.throughput)?;
-    let (key_schema, indexes) = indexes::of_new_table(
+    let (key_schema, indexes, vector_indexes) = indexes::of_new_table(
         request.attribute_definitions,
         request.key_schema.map(|schema| schema.0.0),
         request.local_indexes,
         request.global_indexes,
+        vector_indexes::specs(request.vector_indexes),
         billing != Billing::OnDemand,
     )?;
     let new = NewTable {
         name,
         key_schema,
         indexes,
+        vector_indexes,
         stream: request.stream.map(|requested| stream(requested, true)).transpose()?.flatten(),
         partitions: 0,
         retention_ms: 0,
@@ -166,12 +168,12 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
 pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     let name = given(request.table_name).0.0;
     let table_name = tables::parse_name(&name)?;
-    refuse("VectorIndexes", is_given(&request.vector_indexes))?;
     let global =
         is_given(&request.replicas) || is_given(&request.witnesses) || request.disassociation.is_some();
     refuse("Global tables", global || request.consistency.is_some() || request.global_table_mode.is_some())?;
     let has_index_updates = request.global_indexes.is_some();
     let index_updates = request.global_indexes.map_or(Vec::new(), |updates| updates.0);
+    let vector_updates = request.vector_indexes.map_or(Vec::new(), |updates| updates.0);
     let mode = optional_word(&request.billing_mode);
     let warm_throughput = request.warm_throughput.filter(|it| it.read.is_some() || it.write.is_some());
     let on_demand_throughput = maximum(request.on_demand_throughput);
@@ -188,7 +190,8 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
             .filter_map(|update| update.update.as_ref())
             .any(indexes::is_change),
         stream: request.stream.is_some(),
-        indexes: index_updates.iter().any(|update| update.create.is_some() || update.delete.is_some()),
+        indexes: index_updates.iter().any(|update| update.create.is_some() || update.delete.is_some())
+            || !vector_updates.is_empty(),
     };
     if has_index_updates && index_updates.is_empty() && (changes.check().is_ok() || request.stream.is_some())
     {
@@ -214,9 +217,10 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
         indexes::check_all_booked(&index_updates, &now)?;
         change.on_demand_throughput = Some(Maximum { read: Some(-1), write: Some(-1) });
     }
-    if !index_updates.is_empty() {
+    if !index_updates.is_empty() || !vector_updates.is_empty() {
         let billing = change.billing.unwrap_or(is);
-        let updated = indexes::of_update(index_updates, request.attribute_definitions, &now, billing)?;
+        let updated =
+            indexes::of_update(index_updates, vector_updates, request.attribute_definitions, &now, billing)?;
         if !updated.is_empty() {
             let table = tables::change_indexes(caller, now.name.clone(), updated, change).await?;
             let (table, status, changing) = indexes::just_begun(now, table);

@@ -26,8 +26,8 @@ use watertable_wire::rpc::{
     wire::v1::{self, items_server},
 };
 
-use super::bundles;
 use super::services::unary_service;
+use super::{bundles, vectors};
 
 // ---- what comes in
 
@@ -466,5 +466,6 @@ unary_service! {
     batch_get_item(BatchGetItemRequest) -> BatchGetItemResponse = get_batch;
     query(QueryRequest) -> QueryResponse = query_page;
     scan(ScanRequest) -> ScanResponse = scan_page;
+    search_vectors(SearchVectorsRequest) -> SearchVectorsResponse = vectors::search;
     bundle(BundleRequest) -> BundleResponse = bundles::bundle, with bundles::share_of;
 }

@@ -127,6 +127,7 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
         retention_ms: table.retention_ms,
         table_arn: table_arn(&table.name),
         indexes: indexes_out(table),
+        vector_indexes: super::vectors::indexes_out(table, &Default::default()),
         record_writers: table.options.records_writers,
         timeline: table.timeline().0,
         splits_pending: u32::try_from(tables::splits_pending(caller, table)).unwrap_or(u32::MAX),
@@ -139,9 +140,11 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
 
 async fn create(caller: &Guarded, request: v1::CreateTableRequest) -> Result<v1::CreateTableResponse, Error> {
     let key_schema = key_schema_in(request.key_schema)?;
+    let indexes = indexes_in(request.indexes, &key_schema)?;
     let new = tables::NewTable {
         name: request.table_name,
-        indexes: indexes_in(request.indexes, &key_schema)?,
+        vector_indexes: super::vectors::indexes_in(request.vector_indexes, &key_schema, &indexes)?,
+        indexes,
         key_schema,
         stream: request.stream.as_ref().map(specification_in).transpose()?.flatten(),
         partitions: request.partitions,
@@ -159,8 +162,11 @@ async fn describe(
     let name = TableName::parse(&request.table_name)?;
     let table = tables::describe(caller, &name).await?;
     let mut described = table_out(caller, &table);
-    if request.measure_indexes && !table.indexes.is_empty() {
-        measured_out(&mut described.indexes, &measure(caller, &table).await);
+    let has_indexes = !table.indexes.is_empty() || !table.vector_indexes.is_empty();
+    if request.measure_indexes && has_indexes {
+        let measured = measure(caller, &table).await;
+        measured_out(&mut described.indexes, &measured);
+        described.vector_indexes = super::vectors::indexes_out(&table, &measured);
     }
     Ok(v1::DescribeTableResponse { table: Some(described) })
 }

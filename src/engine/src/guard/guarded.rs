@@ -292,6 +292,15 @@ impl Guarded {
         )
     }
 
+    /// Authorizes a search in a vector index of a table.
+    pub(crate) fn authorize_search(&self, table: &TableName, index: &str) -> Result<(), Error> {
+        let catalog = self.node().catalog();
+        let table_policy = self.note_table(catalog.table(table)).and_then(|table| policy_of(table, None));
+        let Some(policies) = self.policies(&catalog, table_policy)? else { return Ok(()) };
+        let arn = format!("{}/index/{index}", table_arn(table));
+        self.decide(policies, self.0.rule.action, &arn, Detail::Search)
+    }
+
     /// Notes the table of a transaction's first action: see [`FOLLOWER_TAG`].
     pub(crate) fn lead_with(&self, table: &str) {
         self.0.leading.get_or_init(|| table.to_owned());

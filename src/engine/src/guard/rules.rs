@@ -45,7 +45,7 @@ const UNLISTED: Rule =
 rules! {
     // Items need the action of their `Verb`.
     "dynamodb", Resources, audited: false =>
-        GetItem, PutItem, UpdateItem, DeleteItem, BatchGetItem, BatchWriteItem, Query, Scan, Bundle,
+        GetItem, PutItem, UpdateItem, DeleteItem, BatchGetItem, BatchWriteItem, Query, Scan, SearchVectors, Bundle,
         ReadFile as BatchWriteItem,
         TransactGetItems, TransactWriteItems, ExecuteStatement, BatchExecuteStatement, ExecuteTransaction,
         DescribeTable, DescribePartitions as DescribeTable, DescribeTimeToLive, DescribeContinuousBackups,

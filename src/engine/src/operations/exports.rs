@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use watertable_core::{
     catalog::{
-        Catalog, NewIndex, Options,
+        Catalog, NewIndex, NewVectorIndex, Options,
         archive::{
             ArchiveCommand, ArchiveFault, Compression, Cut, Definition, Export, Failure, FileFormat, Import,
             Job, RecordId, Target, Task,
@@ -67,6 +67,7 @@ pub struct NewImport {
     pub name: TableName,
     pub key_schema: KeySchema,
     pub indexes: Vec<NewIndex>,
+    pub vector_indexes: Vec<NewVectorIndex>,
     pub options: Options,
 }
 
@@ -198,7 +199,8 @@ async fn cut(
 
 /// Begins an import. Returns it as it was at its beginning.
 pub async fn import(caller: &Guarded, new: NewImport, echo: Echo) -> Result<(RecordId, Job), Error> {
-    let NewImport { bucket, prefix, format, compression, name, key_schema, indexes, options } = new;
+    let NewImport { bucket, prefix, format, compression, name, key_schema, indexes, vector_indexes, options } =
+        new;
     caller.authorize_table(&name)?;
     tables::check_key(&key_schema)?;
     check_folder(prefix.strip_suffix('/').unwrap_or(&prefix))?;
@@ -213,7 +215,7 @@ pub async fn import(caller: &Guarded, new: NewImport, echo: Echo) -> Result<(Rec
         created_ms: caller.now_ms(),
         key_schema,
         indexes,
-        vector_indexes: Vec::new(),
+        vector_indexes,
         options,
         stream: None,
         retention_ms: RETENTION_MS,

@@ -48,9 +48,7 @@ pub struct FilePage {
 pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) -> Result<FilePage, Error> {
     caller.authorize_items(Verb::Put, &options.table, None, &|| None)?;
     let table = tables::look_up(caller, &options.table).await?;
-    let index_keys =
-        table.indexes.values().flat_map(|index| index.schema.partition.iter().chain(&index.schema.sort));
-    let index_keys = index_keys.map(|key| (key.name.to_string(), key.kind)).collect_tree();
+    let index_keys = table.key_attributes().map(|key| (key.name.to_string(), key.kind)).collect_tree();
     let options = Options { key: Some(table.key_schema), index_keys, limits: Limits::UPLOAD, ..options };
     caller
         .aside(async move {

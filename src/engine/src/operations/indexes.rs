@@ -69,14 +69,6 @@ pub fn defined<'a>(keys: impl IntoIterator<Item = &'a KeyAttribute>) -> Result<D
     Ok(defined)
 }
 
-/// The key attributes of a table and its indexes; some may occur several times.
-pub fn key_attributes(table: &Table) -> impl Iterator<Item = &KeyAttribute> {
-    let own = std::iter::once(&table.key_schema.partition).chain(&table.key_schema.sort);
-    own.chain(
-        table.indexes.values().flat_map(|index| index.schema.partition.iter().chain(&index.schema.sort)),
-    )
-}
-
 /// Checks the indexes of a new table, local ones first. All their key attributes are `defined`.
 pub fn check_all(
     specs: Vec<IndexSpec>,
@@ -110,7 +102,7 @@ pub fn check_all(
 /// Checks an index to be added to a table. All its key attributes are `defined`.
 pub fn check_added(spec: IndexSpec, table: &Table, mut defined: Definitions) -> Result<NewIndex, Error> {
     // An attribute that is already used keeps its type, whatever the request says.
-    defined.extend(key_attributes(table).map(|key| (key.name.to_string(), key.kind)));
+    defined.extend(table.key_attributes().map(|key| (key.name.to_string(), key.kind)));
     let index = check_index(spec, &table.key_schema, &defined)?;
     let known = table.indexes.values().map(|index| &index.schema.projected);
     check_projected(known.chain([&index.schema.projected]))?;
@@ -129,14 +121,19 @@ fn check_projected<'a>(all: impl Iterator<Item = &'a Projected>) -> Result<(), E
     }
 }
 
+pub(super) fn check_index_name(name: &str) -> Result<(), Error> {
+    if TableName::parse(name).is_ok() {
+        return Ok(());
+    }
+    Err(invalid_parameter(&format!(
+        "the name of an index has 3 to 255 characters of a-z A-Z 0-9 _ . -: {name}"
+    )))
+}
+
 /// Checks one index of a table.
 fn check_index(index: IndexSpec, table: &KeySchema, defined: &Definitions) -> Result<NewIndex, Error> {
     let IndexSpec { name, keys, projection, throughput, is_local } = index;
-    if TableName::parse(&name).is_err() {
-        return Err(invalid_parameter(&format!(
-            "the name of an index has 3 to 255 characters of a-z A-Z 0-9 _ . -: {name}"
-        )));
-    }
+    check_index_name(&name)?;
     if !keys.first().is_some_and(|(_, is_hash)| *is_hash) {
         return Err(invalid("Invalid KeySchema: The first KeySchemaElement is not a HASH key type"));
     }
@@ -207,7 +204,7 @@ fn check_global(keys: &Elements) -> Result<(), Error> {
     Ok(())
 }
 
-fn projected(ProjectionSpec { kind, names }: ProjectionSpec) -> Result<Projected, Error> {
+pub(super) fn projected(ProjectionSpec { kind, names }: ProjectionSpec) -> Result<Projected, Error> {
     let Some(kind) = kind else { return Err(invalid_parameter("Unknown ProjectionType: null")) };
     match (kind.as_str(), names) {
         ("INCLUDE", None) => {
@@ -261,12 +258,17 @@ pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexS
     });
     let (sizes, copied) = futures::join!(sizes, join_all(copied));
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-    let copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect_tree();
+    let mut copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect_tree();
+    for (name, known) in table.vector_indexes.iter().filter(|(_, known)| !known.missing.is_empty()) {
+        let finished = table.partitions.len().saturating_sub(known.missing.len());
+        copied.insert(name.clone(), (100 * finished / table.partitions.len()) as u32);
+    }
     let stats = |name: &String| IndexStats {
         size: sizes.get(name).copied(),
         copied_percent: copied.get(name).copied(),
     };
-    table.indexes.keys().map(|name| (name.clone(), stats(name))).collect_tree()
+    let names = table.indexes.keys().chain(table.vector_indexes.keys());
+    names.map(|name| (name.clone(), stats(name))).collect_tree()
 }
 
 /// Which part of a partition's older items is in an index, as one partition of that knows it: 0 to 1. Items are copied in

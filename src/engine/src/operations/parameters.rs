@@ -30,6 +30,7 @@ pub struct Parameters {
     pub key_condition: Option<String>,
     pub filter: Option<String>,
     pub projection: Option<String>,
+    pub search_condition: Option<String>,
     pub expected: Option<BTreeMap<AttributeName, Expected>>,
     pub attribute_updates: Option<BTreeMap<AttributeName, AttributeUpdate>>,
     pub key_conditions: Option<BTreeMap<AttributeName, Filter>>,
@@ -123,6 +124,11 @@ impl ParsedParameters {
     /// The projection, if there is one.
     pub fn projection(self) -> Option<Projection> {
         self.expressions.projection
+    }
+
+    /// The condition and the projection of a vector search.
+    pub(super) fn of_search(self) -> (Option<Condition>, Option<Projection>) {
+        (self.expressions.filter, self.expressions.projection)
     }
 
     /// Applies the parameters to an index. Errors: `Invalid`.
@@ -226,7 +232,10 @@ impl Parameters {
         };
         let condition = parse(Kind::Condition, &self.condition)?;
         let update = parse(Kind::Update, &self.update)?;
-        let filter = parse(Kind::Filter, &self.filter)?;
+        let filter = match self.search_condition {
+            Some(_) => parse(Kind::SearchCondition, &self.search_condition)?,
+            None => parse(Kind::Filter, &self.filter)?,
+        };
         let key_condition = parse(Kind::KeyCondition, &self.key_condition)?;
         let projection = parse(Kind::Projection, &self.projection)?;
         let update = update.map(|parsed| placeholders.update(&parsed)).transpose()?;

@@ -81,7 +81,7 @@ pub async fn query(
         ));
     }
     let target = Target::find_for_index(caller, Verb::Query, table, options.index.as_deref()).await?;
-    let source = Source::of(&target, options.index.as_deref(), options.consistent)?;
+    let source = Source::of(&target, options.index.as_deref(), options.consistent, "Query")?;
     let (expressions, condition) = source.bind(parsed)?;
     let condition = condition.ok_or_else(|| bug("a query has no key condition"))?;
     source.authorize(caller, Some(&condition), &expressions, options.selection)?;
@@ -125,7 +125,7 @@ pub async fn scan(
     check_select(&parsed, &options)?;
     let (segment, total) = check_segment(segment, total)?;
     let target = Target::find_for_index(caller, Verb::Scan, table, options.index.as_deref()).await?;
-    let source = Source::of(&target, options.index.as_deref(), options.consistent)?;
+    let source = Source::of(&target, options.index.as_deref(), options.consistent, "Scan")?;
     let expressions = parsed.bind(target.schema())?;
     source.authorize(caller, None, &expressions, options.selection)?;
     target.check_read(&expressions)?;

@@ -217,6 +217,9 @@ pub(super) async fn start_job(
     let create = |definition: &Definition| {
         let tables = 1 + definition.indexes.iter().filter(|index| !index.is_local).count();
         node.catalog().check_room(partitions * tables)?;
+        if !definition.vector_indexes.is_empty() {
+            node.require_format(watertable_core::model::format::VECTORS, "vector indexes")?;
+        }
         let mut definition = definition.clone();
         definition.options.on_demand_ms = (definition.options.billing == Billing::OnDemand).then_some(id.ms);
         Ok::<_, Error>(Box::new(definition.create(partitions as u32, id.ms)))

@@ -35,6 +35,7 @@ fn keys_of<'a>(
         let schema = target.schema();
         return Ok((&schema.partition, schema.sort.as_ref()));
     };
+    super::source::refuse_vector_index(target, index, "Scan")?;
     let index = target.table().indexes.get(index);
     let index = index.ok_or_else(|| invalid("The table does not have the specified index"))?;
     match (&index.schema.partition[..], &index.schema.sort[..]) {

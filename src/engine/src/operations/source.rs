@@ -53,9 +53,15 @@ pub(super) enum Condition {
 }
 
 impl<'a> Source<'a> {
-    /// Finds what a request reads.
-    pub(crate) fn of(target: &'a Target, index: Option<&'a str>, consistent: bool) -> Result<Self, Error> {
+    /// Finds what a request reads. `operation`: its name, for messages.
+    pub(crate) fn of(
+        target: &'a Target,
+        index: Option<&'a str>,
+        consistent: bool,
+        operation: &str,
+    ) -> Result<Self, Error> {
         let Some(name) = index else { return Ok(Self::Table(target)) };
+        refuse_vector_index(target, name, operation)?;
         let index = target.table().indexes.get(name).ok_or_else(|| no_index(name))?;
         if !index.missing.is_empty() {
             return Err(invalid(format!("Cannot read from backfilling global secondary index: {name}")));
@@ -315,7 +321,15 @@ impl<'a> Source<'a> {
     }
 }
 
-fn no_index(name: &str) -> Error {
+/// Errors: the index is a vector index, which only a search can read.
+pub(super) fn refuse_vector_index(target: &Target, index: &str, operation: &str) -> Result<(), Error> {
+    if target.table().vector_indexes.contains_key(index) {
+        return Err(invalid(format!("{operation} operation not supported on this index type")));
+    }
+    Ok(())
+}
+
+pub(super) fn no_index(name: &str) -> Error {
     invalid(format!("The table does not have the specified index: {name}"))
 }
 

@@ -6,9 +6,9 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use watertable_core::{
     catalog::{
-        Billing, Catalog, Command, IndexCapacity, IndexCommand, NewIndex, Options, OptionsChange, Outcome,
-        Partition, REPLICAS_PER_NODE_MAX, ShardKey, SplitCommand, StreamStatus, Table, TableStatus,
-        Throughput, archive::ArchiveCommand,
+        Billing, Catalog, Command, IndexCapacity, IndexCommand, NewIndex, NewVectorIndex, Options,
+        OptionsChange, Outcome, Partition, REPLICAS_PER_NODE_MAX, ShardKey, SplitCommand, StreamStatus,
+        Table, TableStatus, Throughput, VectorCommand, archive::ArchiveCommand,
     },
     model::{
         AttributeName, KeySchema, StreamViewType, TableName, format,
@@ -38,6 +38,7 @@ pub struct NewTable {
     pub name: String,
     pub key_schema: KeySchema,
     pub indexes: Vec<NewIndex>,
+    pub vector_indexes: Vec<NewVectorIndex>,
     pub stream: Option<StreamViewType>,
     pub partitions: u32,
     pub retention_ms: u64,
@@ -89,6 +90,10 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
         require_index_format(caller)?;
         Command::Index(IndexCommand::CreateTable { table: Box::new(command), indexes: table.indexes })
     };
+    if !table.vector_indexes.is_empty() {
+        require_vector_format(caller)?;
+    }
+    let command = command.with_vector_indexes(table.vector_indexes);
     let command = if is_long {
         open_archive(caller, "streams with a long retention").await?;
         Command::Archive { command: ArchiveCommand::CreateTable(command.into()), now_ms: caller.now_ms() }
@@ -150,13 +155,20 @@ fn require_index_format(caller: &Guarded) -> Result<(), Error> {
     Err(invalid("this needs a newer version of Watertable on all nodes of the cluster"))
 }
 
-/// A global index that is created or deleted.
+/// Errors: some node of the cluster is too old to know vector indexes.
+pub(super) fn require_vector_format(caller: &Guarded) -> Result<(), Error> {
+    caller.node().require_format(format::VECTORS, "vector indexes")
+}
+
+/// A global index or a vector index that is created or deleted.
 pub enum IndexChange {
     Create(Box<NewIndex>),
     Delete(String),
+    CreateVector(Box<NewVectorIndex>),
+    DeleteVector(String),
 }
 
-/// Changes of a table's global indexes.
+/// Changes of a table's global indexes and vector indexes.
 #[derive(Default)]
 pub struct IndexChanges {
     pub change: Option<IndexChange>,
@@ -178,7 +190,7 @@ impl From<IndexChange> for IndexChanges {
     }
 }
 
-/// Changes the global indexes of a table.
+/// Changes the global indexes and vector indexes of a table.
 pub async fn change_indexes(
     caller: &Guarded,
     table: TableName,
@@ -187,6 +199,9 @@ pub async fn change_indexes(
 ) -> Result<Table, Error> {
     caller.authorize_table(&table)?;
     require_index_format(caller)?;
+    if matches!(changes.change, Some(IndexChange::CreateVector(_) | IndexChange::DeleteVector(_))) {
+        require_vector_format(caller)?;
+    }
     let mut commands = Vec::new();
     if options != OptionsChange::default() {
         commands.push(Command::UpdateOptions {
@@ -203,6 +218,8 @@ pub async fn change_indexes(
     commands.extend(change.map(|change| match change {
         IndexChange::Create(index) => Command::Index(IndexCommand::Create { table: changed, index }),
         IndexChange::Delete(name) => Command::Index(IndexCommand::Delete { table: changed, name }),
+        IndexChange::CreateVector(index) => VectorCommand::Create { table: changed, index }.into(),
+        IndexChange::DeleteVector(name) => VectorCommand::Delete { table: changed, name }.into(),
     }));
     if commands.len() > 1 {
         // All are tried on a copy first: if one is refused, none is made.
@@ -217,6 +234,14 @@ pub async fn change_indexes(
         caller.node().command(command).await?;
     }
     look_up(caller, &table).await
+}
+
+/// Deletes a global index or a vector index, whichever has this name.
+pub async fn delete_index(caller: &Guarded, table: &str, index: String) -> Result<Table, Error> {
+    let table = find(caller, &parse_name(table)?).await?;
+    let is_vector_index = table.vector_indexes.contains_key(&index);
+    let change = if is_vector_index { IndexChange::DeleteVector(index) } else { IndexChange::Delete(index) };
+    change_indexes(caller, table.name, change.into(), OptionsChange::default()).await
 }
 
 /// Turns time to live on or off. `attribute`: holds the time at which an item expires, seconds since 1970.
@@ -252,6 +277,9 @@ pub async fn index_sizes(caller: &Guarded, table: &Table) -> Result<BTreeMap<Str
             }
         };
         sizes.insert(name.clone(), size);
+    }
+    for (name, known) in &table.vector_indexes {
+        sizes.insert(name.clone(), local.get(&known.index.space).copied().unwrap_or_default());
     }
     Ok(sizes)
 }

@@ -16,11 +16,12 @@ use watertable_core::{
         index::Unfit, lookup::Entries, outline_of_item,
     },
     partition::{
-        IndexLocation, ReturnImage, Write, WriteAction, are_too_large, check_put, item_key, stored_key,
+        IndexLocation, ReturnImage, Write, WriteAction, are_too_large, check_put, check_vectors, item_key,
+        stored_key,
     },
 };
 
-use super::{indexes::key_attributes, parameters::Expressions, tables};
+use super::{parameters::Expressions, tables};
 use crate::{
     guard::{Guarded, Verb},
     node::Error,
@@ -88,14 +89,17 @@ impl Target {
 
     /// An unconditional put that returns nothing.
     pub(crate) fn put(&self, item: &EncodedItem) -> Result<Write, model::Error> {
-        let keys = item.outline(key_attributes(self.table()).map(|key| &key.name));
+        let keys = item.outline(self.table().key_attributes().map(|key| &key.name));
         let key = stored_key(self.id, &self.schema().key_of_item(&keys)?);
         let indexes = &self.table().indexes;
-        if !indexes.is_empty() {
+        if !indexes.is_empty() || !self.table().vector_indexes.is_empty() {
             let named = indexes.iter().map(|(name, index)| (name, &index.schema));
             // The source of a copy keeps items that are older than an index and do not fit it. They are not indexed.
             if !self.table().options.tags.contains_key(FOLLOWER_TAG) {
                 check_put(named, &keys, false).map_err(model::Error::Index)?;
+                let checked = check_vectors(self.table().vector_schemas(), item.bytes(), None);
+                // Only values that nest too deep do not decode.
+                checked.map_err(|_| model::Error::NestingTooDeep)?.map_err(model::Error::Index)?;
             }
             let is_local = |index: &&TableIndex| matches!(index.location, IndexLocation::Local(_));
             let locals = indexes.values().filter(is_local).map(|index| &index.schema);
@@ -123,7 +127,7 @@ impl Target {
     /// Checks that no path leads into a key attribute of the table or of one of its indexes. Errors: `Invalid`.
     pub(crate) fn check_paths<'a>(&self, paths: impl Iterator<Item = &'a Path>) -> Result<(), Error> {
         let mut nested = paths.filter(|path| !path.steps.is_empty());
-        let into_key = nested.find(|path| key_attributes(self.table()).any(|key| key.name == path.name));
+        let into_key = nested.find(|path| self.table().key_attributes().any(|key| key.name == path.name));
         let Some(Path { name, .. }) = into_key else { return Ok(()) };
         let kind = if self.schema().is_key(name.as_str()) { "Key" } else { "IndexKey" };
         Err(Error::Invalid(format!(

@@ -31,7 +31,6 @@ use super::{
     capacity::{ConsumedCapacity, ReturnCapacity, Tally},
     collections::{self, Collection},
     coordinator::{Part, RETRY_TIMEOUT, Transaction, back_off, commit, group_by_partition},
-    indexes::key_attributes,
     invalid,
     parameters::{self, Parameters, ParsedParameters},
     target::Target,
@@ -407,7 +406,7 @@ fn build_write(
         .map_err(ActionError::Request)?;
     let write = match &action.kind {
         ActionKind::Put(item) => target.put(item).map_err(|error| {
-            let keys = item.outline(key_attributes(target.table()).map(|key| &key.name));
+            let keys = item.outline(target.table().key_attributes().map(|key| &key.name));
             let is_empty_key = matches!(error, model::Error::Index(_)) && target.has_empty_index_key(&keys);
             if is_empty_key { ActionError::Request(error.into()) } else { error.into() }
         })?,

@@ -8,6 +8,7 @@ use crate::dynamodb::{
         BatchStatementRequest, KeySchemaElement, KeysAndAttributes, ParameterizedStatement, TransactGetItem,
         TransactWriteItem, WriteRequest,
     },
+    vector_indexes::SearchSchemaElement,
 };
 
 const NO_MAX: usize = usize::MAX;
@@ -29,6 +30,11 @@ shapes! {
     ScalarAttributeType:     Text, OneOf(&["B", "N", "S"]);
     StreamViewType:          Text, OneOf(&["NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY"]);
     TimeToLiveAttributeName: Text, Length(1, 255);
+    // vectors
+    SearchSchema:            List<SearchSchemaElement>, Length(1, NO_MAX);
+    SearchSchemaElementType: Text, OneOf(&["HASH", "INLINE_FILTER"]);
+    SearchVectorList:        List<Value>, Length(1, 4096);
+    VectorDistanceFunction:  Text, OneOf(&["DOT_PRODUCT", "COSINE", "EUCLIDEAN"]);
     TableClass:              Text, OneOf(&["STANDARD", "STANDARD_INFREQUENT_ACCESS"]);
 
     // backups, exports and imports
