@@ -47,6 +47,7 @@ mod table;
 mod transact;
 mod trigger;
 mod undo;
+mod vectors;
 mod version;
 
 pub use program::main;

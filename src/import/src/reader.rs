@@ -158,6 +158,10 @@ impl<'a> Reader<'a> {
         if std::mem::replace(&mut self.has_schema, true) {
             return Ok(());
         }
+        for name in &schema.vector_indexes {
+            let advice = "`watertable table index add-vector` adds one";
+            (self.sink)(Event::Notice(format!("the file's vector index {name} is left out; {advice}")))?;
+        }
         if self.key.as_ref().is_some_and(|key| *key != schema.key) {
             let indexes =
                 schema.indexes.iter().map(|index| format!("; its index {} is left out", index.name));

@@ -18,6 +18,8 @@ pub struct Schema {
     pub key: KeySchema,
     /// Its secondary indexes.
     pub indexes: Vec<IndexDefinition>,
+    /// The names of its vector indexes, which a load does not create.
+    pub vector_indexes: Vec<TableName>,
 }
 
 /// A secondary index.
@@ -49,7 +51,9 @@ impl Schema {
                 indexes.push(IndexDefinition { name, is_local, partition, sort, projected });
             }
         }
-        Some(Self { key, indexes })
+        let name_of = |index: &Value| TableName::parse(index["IndexName"].as_str()?).ok();
+        let vector_indexes = elements(&table["VectorIndexes"]).iter().filter_map(name_of).collect();
+        Some(Self { key, indexes, vector_indexes })
     }
 }
 

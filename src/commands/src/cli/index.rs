@@ -10,6 +10,7 @@ use super::{
     Error, key,
     output::{Output, print_table, progress},
     shape::parse_global,
+    vectors,
     view::short_name,
 };
 
@@ -33,7 +34,14 @@ pub(super) enum Command {
         #[arg(value_parser = parse_global, value_name = "NAME=KEY[,SORT][/ATTRIBUTES]")]
         index: Index,
     },
-    /// Delete a global index, without asking for confirmation.
+    /// Add a vector index to a table and wait until it can be searched.
+    ///
+    /// The items that are in the table already are indexed first. If the command is interrupted, the cluster continues.
+    #[command(after_help = "Examples:
+  watertable table index add-vector docs by-text=embedding:768
+  watertable table index add-vector docs by-text=embedding:768:euclidean --partition-key tenant:S --filter year:N")]
+    AddVector(vectors::Add),
+    /// Delete a global index or a vector index, without asking for confirmation.
     ///
     /// Queries and scans of the index fail from then on. The table's items are kept. To get the index back, add it again
     /// with `table index add`, which rebuilds it from the items.
@@ -60,9 +68,11 @@ pub(super) async fn wait(
             Err(error) if error.kind() == Kind::Unavailable => {}
             Err(error) => return Err(error.into()),
         }
-        let indexes = client.describe_indexes(table).await.unwrap_or_default(); // only shown
-        if let Some(copied) = indexes.iter().find(|known| known.index.name == *index) {
-            bar.set_position(copied.copied_percent.unwrap_or(0).into());
+        // The progress is only shown, so an error does not matter.
+        if let Ok(measured) = client.measure_table(table).await {
+            let of_index = measured.index(index).and_then(|known| known.copied_percent);
+            let of_vector_index = measured.vector_index(index).and_then(|known| known.copied_percent);
+            bar.set_position(of_index.or(of_vector_index).unwrap_or(0).into());
         }
     }
     bar.finish_and_clear();
@@ -81,33 +91,48 @@ fn kind_name(index: &Index) -> &'static str {
     short_name("INDEX_KIND_", index.kind.as_str_name())
 }
 
-fn status_name(index: &TableIndex) -> &'static str {
-    short_name("INDEX_STATUS_", index.status.as_str_name())
+pub(super) fn status_name(status: IndexStatus) -> &'static str {
+    short_name("INDEX_STATUS_", status.as_str_name())
+}
+
+pub(super) fn status_text(status: IndexStatus, copied_percent: Option<u32>) -> String {
+    match copied_percent {
+        Some(percent) if status == IndexStatus::Creating => {
+            format!("{}, {percent} % copied", status_name(status))
+        }
+        _ => status_name(status).to_owned(),
+    }
+}
+
+pub(super) fn contents_text(projected: &Projected) -> String {
+    match projected {
+        Projected::All => "whole items".to_owned(),
+        Projected::KeysOnly => "keys".to_owned(),
+        Projected::Include(names) => {
+            names.iter().fold("keys".to_owned(), |text, name| format!("{text}, {name}"))
+        }
+    }
+}
+
+/// The type of a projection, and the attributes that it includes.
+pub(super) fn projection_json(projected: &Projected) -> (&'static str, Option<Vec<&str>>) {
+    match projected {
+        Projected::All => ("ALL", None),
+        Projected::KeysOnly => ("KEYS_ONLY", None),
+        Projected::Include(names) => ("INCLUDE", Some(names.iter().map(AttributeName::as_str).collect())),
+    }
 }
 
 /// Prints the indexes of a table.
 pub(super) fn show(indexes: &[TableIndex]) -> Result<(), Error> {
     let number = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
     let row = |known: &TableIndex| {
-        let contains = match &known.index.projected {
-            Projected::All => "whole items".to_owned(),
-            Projected::KeysOnly => "keys".to_owned(),
-            Projected::Include(names) => {
-                names.iter().fold("keys".to_owned(), |text, name| format!("{text}, {name}"))
-            }
-        };
-        let status = match known.copied_percent {
-            Some(percent) if known.status == IndexStatus::Creating => {
-                format!("{}, {percent} % copied", status_name(known))
-            }
-            _ => status_name(known).to_owned(),
-        };
         [
             known.index.name.to_string(),
             kind_name(&known.index).to_lowercase(),
             key_text(&known.index),
-            contains,
-            status,
+            contents_text(&known.index.projected),
+            status_text(known.status, known.copied_percent),
             number(known.items),
             number(known.bytes),
         ]
@@ -124,13 +149,7 @@ pub(super) fn attribute_json(attribute: &KeyAttribute) -> Value {
 /// An index as JSON.
 pub(super) fn to_json(known: &TableIndex) -> Value {
     let keys = |keys: &[KeyAttribute]| keys.iter().map(attribute_json).collect::<Vec<_>>();
-    let (projection, attributes) = match &known.index.projected {
-        Projected::All => ("ALL", None),
-        Projected::KeysOnly => ("KEYS_ONLY", None),
-        Projected::Include(names) => {
-            ("INCLUDE", Some(names.iter().map(AttributeName::as_str).collect::<Vec<_>>()))
-        }
-    };
+    let (projection, attributes) = projection_json(&known.index.projected);
     json!({
         "indexName": known.index.name.as_str(),
         "kind": kind_name(&known.index),
@@ -138,7 +157,7 @@ pub(super) fn to_json(known: &TableIndex) -> Value {
         "sort": keys(&known.index.sort),
         "projection": projection,
         "attributes": attributes,
-        "status": status_name(known),
+        "status": status_name(known.status),
         "copiedPercent": known.copied_percent,
         "entries": known.items,
         "bytes": known.bytes,

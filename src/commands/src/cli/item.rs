@@ -12,7 +12,7 @@ use super::{
     pages::{self, PageFlags, SegmentFlags},
     placeholders::{Expressions, Placeholders, SHORT, written_out},
     search::parse_moment,
-    transact, version,
+    transact, vectors, version,
 };
 
 /// The commands.
@@ -129,6 +129,11 @@ pub(super) enum Command {
         #[command(flatten)]
         flags: PageFlags,
     },
+    /// Print the items of a vector index that are nearest to a vector, with their scores.
+    #[command(after_help = "Examples:
+  watertable item search docs --index by-text '[0.1, 0.7, -0.2]' --top 3
+  watertable item search docs --index by-text '[0.1, 0.7, -0.2]' --filter 'tenant = :who' --value ':who=\"Ada\"'")]
+    Search(vectors::Search),
 }
 
 /// The options of all writes.
@@ -246,6 +251,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             let options = flags.options(&client, &table, &expressions, returns.into()).await?;
             flags.show(output, client.delete_item(&table, &key, options).await)
         }
+        Command::Search(arguments) => vectors::search(output, &client, arguments).await,
         Command::Transact(arguments) => transact::run(global, arguments).await,
         Command::Query { table, key, reverse, flags } => {
             pages::query(output, &client, &table, &key, reverse, &flags).await

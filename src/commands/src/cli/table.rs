@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use watertable_client::{Client, Kind, Partition, Table};
+use watertable_client::{Client, Kind, Partition, Table, VectorIndex};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     key,
     output::{Output, confirm, print_json, print_line, print_pairs, print_table, progress},
     shape::Shape,
-    time,
+    time, vectors,
     view::{short_name, view_name},
 };
 
@@ -103,6 +103,12 @@ pub(super) struct Create {
     sort: Option<KeyAttribute>,
     #[command(flatten)]
     shape: Shape,
+    /// Create a vector index: name, vector attribute and dimensions; repeatable.
+    ///
+    /// For example by-text=embedding:768. The function is cosine (default), euclidean or dot-product. For an index with
+    /// filters, use `table index add-vector`.
+    #[arg(long = "vector-index", value_parser = vectors::parse, value_name = vectors::VALUE_NAME)]
+    vector_indexes: Vec<VectorIndex>,
 }
 
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
@@ -111,7 +117,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Create(create) => {
             let key = KeySchema { partition: create.key, sort: create.sort };
             let table = create.shape.table(create.table, key);
-            client.create_table(&table).await?;
+            client.create_table_with_vector_indexes(&table, &create.vector_indexes).await?;
             client.wait_active(&table.name, PATIENCE).await?;
             show(global.output, &describe(&client, &table.name).await?)
         }
@@ -127,6 +133,12 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             client.create_index(&table, &index).await?;
             index::wait(global.output, &client, &table, &index.name).await?;
             show(global.output, &describe(&client, &table).await?)
+        }
+        Command::Index(index::Command::AddVector(add)) => {
+            let index = add.index();
+            client.create_vector_index(&add.table, &index).await?;
+            index::wait(global.output, &client, &add.table, &index.name).await?;
+            show(global.output, &describe(&client, &add.table).await?)
         }
         Command::Index(index::Command::Delete { table, index }) => {
             client.delete_index(&table, &index).await?;
@@ -184,11 +196,7 @@ async fn wait_for_splits(output: Output, client: &Client, name: &TableName, coun
 
 /// Describes a table, with the sizes of its indexes.
 async fn describe(client: &Client, name: &TableName) -> Result<Table, Error> {
-    let mut table = client.describe_table(name).await?;
-    if !table.indexes.is_empty() {
-        table.indexes = client.describe_indexes(name).await?;
-    }
-    Ok(table)
+    Ok(client.measure_table(name).await?)
 }
 
 /// Prints a table's description.
@@ -216,6 +224,10 @@ pub(super) fn show(output: Output, table: &Table) -> Result<(), Error> {
     print_line("")?;
     if !table.indexes.is_empty() {
         index::show(&table.indexes)?;
+        print_line("")?;
+    }
+    if !table.vector_indexes.is_empty() {
+        vectors::show(&table.vector_indexes)?;
         print_line("")?;
     }
     let row = |partition: &Partition| {
@@ -254,6 +266,7 @@ fn to_json(table: &Table) -> Value {
         "key": attribute_json(&table.key.partition),
         "sort": table.key.sort.as_ref().map(attribute_json),
         "indexes": table.indexes.iter().map(index::to_json).collect::<Vec<_>>(),
+        "vectorIndexes": table.vector_indexes.iter().map(vectors::to_json).collect::<Vec<_>>(),
         "timeToLive": table.time_to_live.as_ref().map(AttributeName::as_str),
         "created": time::format_rfc3339(table.created_ms),
         "stream": table.stream.map(view_name),
