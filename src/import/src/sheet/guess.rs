@@ -337,7 +337,10 @@ fn why_text(
         (_, Some(comma)) if decimal.is_none() && !shows_decimal_comma(samples, delimiter) => {
             Some(format!("{} may be a list or a code; --decimal comma makes it a number", comma.show()))
         }
-        _ => why_versions(name, samples),
+        (_, comma) => {
+            let decimal = decimal.or(comma.map(|_| Decimal::Comma)).unwrap_or(Decimal::Point);
+            why_merged(samples, decimal).or_else(|| why_versions(name, samples))
+        }
     }
 }
 
@@ -388,6 +391,16 @@ fn are_measures(name: &str, samples: &[Sample<'_>]) -> bool {
     is_named(name, &MEASURE_WORDS) || samples.iter().any(is_measure)
 }
 
+/// Names two different texts of a column that would become the same number.
+fn why_merged(samples: &[Sample<'_>], decimal: Decimal) -> Option<String> {
+    let mut seen = BTreeMap::new();
+    samples.iter().find_map(|sample| {
+        let earlier = *seen.entry(sample.reading?.with(decimal)?).or_insert(sample);
+        (earlier.text != sample.text)
+            .then(|| format!("{} and {} would be one number", earlier.show(), sample.show()))
+    })
+}
+
 /// Why a column has versions, of which 1.1 and 1.10 are two.
 fn why_versions(name: &str, samples: &[Sample<'_>]) -> Option<String> {
     let dotted = || {
@@ -400,14 +413,8 @@ fn why_versions(name: &str, samples: &[Sample<'_>]) -> Option<String> {
     {
         return Some(format!("{} looks like a version", version.show()));
     }
-    let mut seen = BTreeMap::new();
-    let collision = dotted().find_map(|sample| {
-        let earlier = *seen.entry(sample.reading?.with(Decimal::Point)?).or_insert(sample);
-        (earlier.text != sample.text)
-            .then(|| format!("{} and {} would be one number", earlier.show(), sample.show()))
-    });
-    if collision.is_some() || are_measures(name, samples) {
-        return collision;
+    if are_measures(name, samples) {
+        return None;
     }
     // Who writes numbers as 3.9 does not write them as 3.10.
     let short = dotted().find(|sample| is_short_minor(sample.text))?;

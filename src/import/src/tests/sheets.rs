@@ -146,7 +146,7 @@ fn assert_values(outcome: &Outcome, name: &str, expected: &str) {
 
 #[test]
 fn types_are_guessed_and_explained() {
-    let cases: [(char, &[&str], &str, &str); 30] = [
+    let cases: [(char, &[&str], &str, &str); 32] = [
         (',', &["1", "-2.5", "1E+03", "−4"], "[1,-2.5,1000,-4]", "--type x:S"),
         (',', &["TRUE", "false"], "[true,false]", "true or false"),
         (
@@ -178,7 +178,9 @@ fn types_are_guessed_and_explained() {
         (',', &["1.10", "2.5"], r#"["1.10","2.5"]"#, "looks like a version"),
         (',', &["3.9", "3.10", "4.00"], r#"["3.9","3.10","4.00"]"#, "\"3.10\" in line 3 beside"),
         (',', &["1.10", "2.25"], "[1.1,2.25]", "\"1.10\" in line 2 is 1.1"),
-        (',', &["2", "2.00", "2.0"], "[2,2,2]", "numbers"),
+        (',', &["2", "2.0"], r#"["2","2.0"]"#, "would be one number"),
+        (';', &["7,1", "7,10"], r#"["7,1","7,10"]"#, "would be one number"),
+        (',', &["2", "3.00", "4.0"], "[2,3,4]", "numbers"),
         (
             ',',
             &[r#"[{"S":"x"},{"N":"2"}]"#, r#"{"S":{"BOOL":true}}"#, "[]", "text"],
