@@ -17,7 +17,8 @@ use crate::config::Config;
 
 /// The actions of `--read-only`.
 const READS: &str = "dynamodb:GetItem dynamodb:BatchGetItem dynamodb:Query dynamodb:Scan dynamodb:PartiQLSelect \
-                     dynamodb:Describe* dynamodb:List* dynamodb:GetShardIterator dynamodb:GetRecords \
+                     dynamodb:SearchVectors dynamodb:Describe* dynamodb:List* \
+                     dynamodb:GetShardIterator dynamodb:GetRecords \
                      lambda:GetEventSourceMapping lambda:List* watertable:GetConsumer watertable:ListConsumers \
                      watertable:GetClusterStatus watertable:GetMetrics watertable:DescribeApi";
 /// The further actions of `--table`. A member of a consumer moves it, so that is no read.
