@@ -49,6 +49,7 @@ structures! {
         #[serde(skip_serializing_if = "Option::is_none")] stream_specification: Option<StreamSpecification>,
         #[serde(skip_serializing_if = "Vec::is_empty")] global_secondary_indexes: Vec<Index>,
         #[serde(skip_serializing_if = "Vec::is_empty")] local_secondary_indexes: Vec<Index>,
+        #[serde(skip_serializing_if = "Vec::is_empty")] vector_indexes: Vec<VectorIndex>,
         #[serde(skip_serializing_if = "Vec::is_empty")] tags: Vec<Tag>,
         #[serde(flatten, skip_serializing)] others: BTreeMap<String, Value>,
     }
@@ -81,6 +82,20 @@ structures! {
         #[serde(flatten)] capacities: Capacities,
         #[serde(flatten, skip_serializing)] others: BTreeMap<String, Value>,
     }
+    /// A vector index.
+    VectorIndex {
+        index_name: String,
+        vector_attribute: VectorAttribute,
+        dimensions: u64,
+        distance_function: String,
+        #[serde(skip_serializing_if = "Vec::is_empty")] search_schema: Vec<SearchElement>,
+        projection: Projection,
+        #[serde(flatten, skip_serializing)] others: BTreeMap<String, Value>,
+    }
+    /// The attribute that holds a vector.
+    VectorAttribute { attribute_name: String, }
+    /// An attribute on which a vector search can have a condition.
+    SearchElement { attribute_name: String, search_schema_element_type: String, }
     /// The attributes that an index holds.
     Projection {
         projection_type: String,
@@ -177,9 +192,22 @@ impl From<RawDescription> for Description {
 impl Description {
     /// Whether all indexes can be read.
     pub fn are_indexes_built(&self) -> bool {
-        let is_built =
-            |index: &Index| index.others.get("IndexStatus").is_none_or(|status| status == "ACTIVE");
-        self.definition.global_secondary_indexes.iter().all(is_built)
+        let mut indexes = self.definition.other_index_members();
+        indexes.all(|(_, members)| members.get("IndexStatus").is_none_or(|status| status == "ACTIVE"))
+    }
+}
+
+impl Index {
+    /// The names of its key attributes.
+    pub fn attribute_names(&self) -> impl Iterator<Item = &String> {
+        self.key_schema.iter().map(|key| &key.attribute_name)
+    }
+}
+
+impl VectorIndex {
+    /// The names of the attributes of its search schema.
+    pub fn attribute_names(&self) -> impl Iterator<Item = &String> {
+        self.search_schema.iter().map(|element| &element.attribute_name)
     }
 }
 
@@ -216,12 +244,13 @@ impl Definition {
         self.key_schema.iter().map(|key| key.attribute_name.clone()).collect()
     }
 
+    fn type_of(&self, name: &str) -> Option<&str> {
+        let defined = self.attribute_definitions.iter().find(|defined| defined.attribute_name == name)?;
+        Some(&defined.attribute_type)
+    }
+
     fn typed<'a>(&'a self, key: &'a [KeyElement]) -> TypedKey<'a> {
-        let type_of = |name: &str| {
-            let defined = self.attribute_definitions.iter().find(|defined| defined.attribute_name == name)?;
-            Some(defined.attribute_type.as_str())
-        };
-        key.iter().map(|element| (element, type_of(&element.attribute_name))).collect()
+        key.iter().map(|element| (element, self.type_of(&element.attribute_name))).collect()
     }
 
     /// Whether another table has the same key attributes, with the same types.
@@ -248,9 +277,31 @@ impl Definition {
         self.indexes().find(|own| self.shape_of(own) == other.shape_of(index))
     }
 
-    /// The definitions of the attributes that these keys use.
-    pub fn definitions_of<'a>(&self, keys: impl Iterator<Item = &'a KeyElement>) -> Vec<AttributeDefinition> {
-        let used: BTreeSet<&String> = keys.map(|key| &key.attribute_name).collect();
+    /// Whether this table has a vector index that is defined like one of another table.
+    pub fn has_vector_index_like(&self, other: &Self, index: &VectorIndex) -> bool {
+        let comparable = |index: &VectorIndex| {
+            let mut index = VectorIndex { others: BTreeMap::new(), ..index.clone() };
+            index.search_schema.sort_by(|left, right| left.attribute_name.cmp(&right.attribute_name));
+            index
+        };
+        let has_same_types = index.attribute_names().all(|name| self.type_of(name) == other.type_of(name));
+        has_same_types && self.vector_indexes.iter().any(|own| comparable(own) == comparable(index))
+    }
+
+    /// The name of each index of any kind, with the members that its type has no field for.
+    fn other_index_members(&self) -> impl Iterator<Item = (&String, &BTreeMap<String, Value>)> {
+        let of_vector_indexes = self.vector_indexes.iter().map(|index| (&index.index_name, &index.others));
+        self.indexes().map(|index| (&index.index_name, &index.others)).chain(of_vector_indexes)
+    }
+
+    /// Whether the table has an index of any kind with this name.
+    pub fn has_index_named(&self, name: &str) -> bool {
+        self.other_index_members().any(|(own, _)| own == name)
+    }
+
+    /// The definitions of the attributes with these names.
+    pub fn definitions_of<'a>(&self, names: impl Iterator<Item = &'a String>) -> Vec<AttributeDefinition> {
+        let used: BTreeSet<&String> = names.collect();
         let definitions = self.attribute_definitions.iter();
         definitions.filter(|defined| used.contains(&defined.attribute_name)).cloned().collect()
     }
@@ -258,9 +309,10 @@ impl Definition {
     /// The members of the table and of its indexes that this version does not know, in words.
     pub fn unknown_members(&self) -> Vec<String> {
         let mut unknown = unknown_among(&self.others);
-        for index in self.indexes() {
-            let members = unknown_among(&index.others).into_iter();
-            unknown.extend(members.map(|member| format!("{member} of index {}", index.index_name)));
+        for (index, members) in self.other_index_members() {
+            unknown.extend(
+                unknown_among(members).into_iter().map(|member| format!("{member} of index {index}")),
+            );
         }
         unknown
     }

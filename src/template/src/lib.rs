@@ -160,8 +160,17 @@ fn function(scope: &Scope<'_>, id: &str, resource: &Node) -> Function {
 
 /// Gives the texts of a template the types that the APIs want, which the names of their members tell.
 fn typed(name: &str, value: Value) -> Value {
-    const NUMBERS: [&str; 8] =
-        ["Units", "UnitsPerSecond", "InSeconds", "InDays", "BatchSize", "Factor", "Attempts", "Concurrency"];
+    const NUMBERS: [&str; 9] = [
+        "Units",
+        "UnitsPerSecond",
+        "InSeconds",
+        "InDays",
+        "BatchSize",
+        "Factor",
+        "Attempts",
+        "Concurrency",
+        "Dimensions",
+    ];
     match value {
         Value::Object(members) => {
             members.into_iter().map(|(name, value)| (name.clone(), typed(&name, value))).collect()

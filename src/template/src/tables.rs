@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use crate::{Fault, Wanted, document::Node, evaluate::Scope, typed, unknown};
 
 /// Properties that `CreateTable` takes as they are.
-const SAME: [&str; 9] = [
+const SAME: [&str; 10] = [
     "KeySchema",
     "AttributeDefinitions",
     "BillingMode",
@@ -13,11 +13,14 @@ const SAME: [&str; 9] = [
     "OnDemandThroughput",
     "WarmThroughput",
     "LocalSecondaryIndexes",
+    "VectorIndexes",
     "TableClass",
     "DeletionProtectionEnabled",
 ];
 const OF_INDEX: [&str; 6] =
     ["IndexName", "KeySchema", "Projection", "ProvisionedThroughput", "OnDemandThroughput", "WarmThroughput"];
+const OF_VECTOR_INDEX: [&str; 6] =
+    ["IndexName", "VectorAttribute", "Dimensions", "DistanceFunction", "SearchSchema", "Projection"];
 /// Properties that have another form in the API.
 const CONVERTED: [&str; 7] = [
     "TableName",
@@ -198,6 +201,7 @@ fn evaluate(
         "StreamSpecification" => (std::slice::from_ref(node), &["StreamViewType"]),
         "SSESpecification" => (std::slice::from_ref(node), &["SSEEnabled", "SSEType", "KMSMasterKeyId"]),
         "GlobalSecondaryIndexes" => (list, &OF_INDEX),
+        "VectorIndexes" => (list, &OF_VECTOR_INDEX),
         "Replicas" => (&list[..list.len().min(1)], &[&OF_REPLICA[..], &["Region"]].concat()),
         _ => (&[], &[]),
     };
@@ -237,6 +241,9 @@ fn evaluate(
         "Tags" => Ok(unless_unknown(scope.value(node), "Tags")),
         "GlobalSecondaryIndexes" if !list.is_empty() => {
             list.iter().map(|index| scope.part(index, &OF_INDEX)).filter(is_there).collect()
+        }
+        "VectorIndexes" if !list.is_empty() => {
+            list.iter().map(|index| scope.part(index, &OF_VECTOR_INDEX)).filter(is_there).collect()
         }
         "Replicas" if !list.is_empty() => {
             let part = |(at, replica)| scope.part(replica, if at == 0 { &OF_REPLICA } else { &[] });

@@ -1,6 +1,8 @@
 //! Decides what the tables of a copy are like, and says what a copy lacks. It does no IO.
 
-use watertable_sdk::table::{AttributeDefinition, Capacities, Definition, Index, KeyElement, ON_DEMAND};
+use watertable_sdk::table::{
+    AttributeDefinition, Capacities, Definition, Index, KeyElement, ON_DEMAND, VectorIndex,
+};
 
 /// The table with a copy's progress.
 pub(super) fn of_progress() -> Definition {
@@ -25,14 +27,17 @@ pub(super) fn of_progress() -> Definition {
 pub(super) fn of_copy(source: &Definition) -> Definition {
     let on_demand = |index: &Index| Index { capacities: Capacities::default(), ..index.clone() };
     // The attributes of an unknown kind of index must not be defined without that index.
-    let keys = source.key_schema.iter().chain(source.indexes().flat_map(|index| &index.key_schema));
+    let of_table = source.key_schema.iter().map(|key| &key.attribute_name);
+    let of_indexes = source.indexes().flat_map(Index::attribute_names);
+    let of_vector_indexes = source.vector_indexes.iter().flat_map(VectorIndex::attribute_names);
     Definition {
         key_schema: source.key_schema.clone(),
-        attribute_definitions: source.definitions_of(keys),
+        attribute_definitions: source.definitions_of(of_table.chain(of_indexes).chain(of_vector_indexes)),
         billing_mode: Some(ON_DEMAND.to_owned()),
         stream_specification: source.stream_specification.clone(),
         global_secondary_indexes: source.global_secondary_indexes.iter().map(on_demand).collect(),
         local_secondary_indexes: source.local_secondary_indexes.clone(),
+        vector_indexes: source.vector_indexes.clone(),
         ..Definition::default()
     }
 }
@@ -41,6 +46,8 @@ pub(super) fn of_copy(source: &Definition) -> Definition {
 pub(super) fn left_out(source: &Definition, copy: &Definition) -> Vec<String> {
     let missing = source.indexes().filter(|index| copy.index_like(source, index).is_none());
     let mut left_out: Vec<String> = missing.map(|index| format!("the index {}", index.index_name)).collect();
+    let missing = source.vector_indexes.iter().filter(|index| !copy.has_vector_index_like(source, index));
+    left_out.extend(missing.map(|index| format!("the vector index {}", index.index_name)));
     let is_protected = |table: &Definition| table.deletion_protection_enabled == Some(true);
     let maximum = source.capacities.on_demand_throughput.as_ref();
     let settings = [
