@@ -115,6 +115,16 @@ def test_a_stream_is_not_replaced_under_the_trigger_of_another(node, projects):
     assert "gets no more records" in project.apply("--adopt", T=changed)["warnings"][0]
 
 
+def test_a_trigger_that_follows_new_streams_does_not_keep_a_stream_from_being_replaced(node, projects):
+    project, name = projects("template.json"), new_name()
+    project.apply(T=table(name))
+    node.run("trigger", "create", name, "http://127.0.0.1:9/hook")
+    changed = table(name)
+    changed["Properties"]["StreamSpecification"] = {"StreamViewType": "KEYS_ONLY"}
+    assert "goes on with the new stream" in project.apply(T=changed)["warnings"][0]
+    assert node.describe(name)["StreamSpecification"]["StreamViewType"] == "KEYS_ONLY"
+
+
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
     with Served(tmp_path_factory.mktemp("source"), "--memory") as served:

@@ -527,7 +527,8 @@ async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<V
 }
 
 async fn list(caller: &Guarded, query: &str) -> Result<Value, Exception> {
-    let (source, marker) = (query_parameter(query, "EventSourceArn"), query_parameter(query, "Marker"));
+    let source = query_parameter(query, "EventSourceArn").map(|arn| watertable_core::stream::own_arn(&arn));
+    let marker = query_parameter(query, "Marker");
     let max = match query_parameter(query, "MaxItems").map(|max| max.parse::<usize>()) {
         None => LIST_MAX,
         Some(Ok(max @ 1..=10_000)) => max.min(LIST_MAX),
@@ -594,6 +595,9 @@ fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<
         "DestinationConfig": { "OnFailure": on_failure },
         "StartingPosition": start,
     });
+    if matches!(trigger.streams, watertable_core::catalog::Streams::Since(_)) {
+        out["WatertableFollowsNewStreams"] = true.into();
+    }
     if !settings.filters.is_empty() {
         let filters = settings.filters.iter().map(|pattern| json!({ "Pattern": pattern }));
         out["FilterCriteria"] = json!({ "Filters": filters.collect::<Vec<_>>() });

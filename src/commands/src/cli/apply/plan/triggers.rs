@@ -6,11 +6,11 @@
 use serde_json::{Value, json};
 use watertable_core::catalog::FOLLOWER_TAG;
 use watertable_follow::SOURCE_TAG;
-use watertable_sdk::{self as sdk, encode};
+use watertable_sdk::{self as sdk, encode, table::Description};
 use watertable_template::{Fault, Table, Trigger, Wanted};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Action, Options, Plan, Step, Stop, has};
+use super::{Action, Options, Plan, Step, Stop};
 use crate::cli::apply::{
     Triggers,
     cluster::{Cluster, list, text},
@@ -27,6 +27,8 @@ pub(super) struct Mapping {
     pub path: String,
     pub tags_path: String,
     stream: Value,
+    /// Whether the trigger goes on with later streams of its table.
+    follows_new_streams: bool,
     tags: Value,
 }
 
@@ -38,6 +40,10 @@ impl Mapping {
     /// Its id in its template, or else its own.
     fn id(&self) -> &str {
         self.tags[RESOURCE_TAG].as_str().unwrap_or(&self.path).rsplit('/').next().unwrap_or_default()
+    }
+
+    fn has_tags(&self, tags: &Value) -> bool {
+        tags.as_object().into_iter().flatten().all(|(key, value)| self.tags[key] == *value)
     }
 
     fn ownership(&self, options: &Options) -> Ownership {
@@ -72,7 +78,9 @@ async fn mappings(cluster: &Cluster) -> Result<Vec<Mapping>, sdk::Fault> {
                 tags => tags?["Tags"].take(),
             };
             let path = format!("{MAPPINGS}/{}", text(&mapping["UUID"]));
-            all.push(Mapping { path, tags_path, stream: mapping["EventSourceArn"].clone(), tags });
+            let stream = mapping["EventSourceArn"].clone();
+            let follows_new_streams = mapping["WatertableFollowsNewStreams"] == true;
+            all.push(Mapping { path, tags_path, stream, follows_new_streams, tags });
         }
         let Some(marker) = page["NextMarker"].as_str() else { return Ok(all) };
         path = format!("{MAPPINGS}?Marker={}", encode(marker, ""));
@@ -83,20 +91,30 @@ async fn mappings(cluster: &Cluster) -> Result<Vec<Mapping>, sdk::Fault> {
 pub(super) async fn check_readers(
     cluster: &Cluster,
     table: &Table,
-    found: &Value,
+    found: &Description,
     options: &Options,
     warnings: &mut Vec<Fault>,
 ) -> Result<(), Stop> {
-    if found["StreamSpecification"]["StreamEnabled"] != true {
+    if found.definition.view_type().is_none() {
         return Ok(());
     }
     let is_renewed = |it: &Mapping| {
         let is_own = it.ownership(options) == Ownership::Own || (options.adopts && it.is_in_doubt(options));
         is_own && options.triggers != Triggers::None
     };
-    for mapping in
-        mappings(cluster).await?.iter().filter(|it| it.stream == found["LatestStreamArn"] && !is_renewed(it))
-    {
+    let is_reader = |mapping: &&Mapping| mapping.stream.as_str() == found.latest_stream_arn.as_deref();
+    let line = table.line_of("StreamSpecification");
+    for mapping in mappings(cluster).await?.iter().filter(is_reader).filter(|mapping| !is_renewed(mapping)) {
+        if mapping.follows_new_streams {
+            let message = format!(
+                "{}: trigger {} of {} goes on with the new stream. It gets no record of a change in the moment between the two streams",
+                table.id,
+                mapping.id(),
+                table.name
+            );
+            warnings.push(Fault { line, message });
+            continue;
+        }
         let advice = if options.adopts { "" } else { ". Delete it first, or give --adopt" };
         let message = format!(
             "{}: with a new stream, trigger {} of {} gets no more records{advice}",
@@ -104,7 +122,7 @@ pub(super) async fn check_readers(
             mapping.id(),
             table.name
         );
-        let fault = Fault { line: table.line_of("StreamSpecification"), message };
+        let fault = Fault { line, message };
         if !options.adopts {
             return Err(Stop::Template(fault));
         }
@@ -133,17 +151,13 @@ async fn stream_of(
             listed => drop(listed?),
         }
     }
-    let mut found = cluster.table(table).await?.unwrap_or_default();
+    let found = cluster.table(table).await?.unwrap_or_default();
     let is_wanted =
         wanted.tables.iter().any(|it| it.name == *table && it.create.get("StreamSpecification").is_some());
-    if !is_wanted && found["StreamSpecification"]["StreamEnabled"] != true {
+    if !is_wanted && found.definition.view_type().is_none() {
         return Err(fault(format!("table {table} does not exist, or has no stream")));
     }
-    Ok(found
-        .get_mut("LatestStreamArn")
-        .filter(|_| !renewed.contains(&&**table))
-        .map(Value::take)
-        .unwrap_or_default())
+    Ok(found.latest_stream_arn.filter(|_| !renewed.contains(&&**table)).into())
 }
 
 /// Where a new trigger starts. The stream of a table that was copied here has all its items as new.
@@ -161,11 +175,11 @@ async fn start_of(
     };
     let Trigger { id, table, line, .. } = trigger;
     let items = if start == "LATEST" { "" } else { ", and each copied item as an INSERT" };
-    let message = if tags[FOLLOWER_TAG].is_string() {
+    let message = if tags.contains_key(FOLLOWER_TAG) {
         format!(
             "{id}: {table} is a copy, so its function gets the changes of the source{items}. --triggers none leaves it out"
         )
-    } else if tags[SOURCE_TAG].is_string() && start != "LATEST" {
+    } else if tags.contains_key(SOURCE_TAG) && start != "LATEST" {
         format!(
             "{id}: {table} was a copy, so its function may get old items as INSERT. --triggers latest skips them"
         )
@@ -217,7 +231,7 @@ pub(super) async fn add_steps<'a>(
         let resource = format!("{}/{}", options.stack, trigger.id);
         let mut tags = json!({ RESOURCE_TAG: resource, DIGEST_TAG: format!("{digest:016x}"), TEMPLATE_TAG: options.owner.0 });
         let (verb, action) = match take_match(&mut found, trigger, &stream, &tags, options) {
-            Some(mapping) if has(&mapping.tags, &tags) => continue,
+            Some(mapping) if mapping.has_tags(&tags) => continue,
             Some(mapping) if mapping.tags[DIGEST_TAG] != tags[DIGEST_TAG] => {
                 if !options.adopts && mapping.ownership(options) == Ownership::Unrecorded {
                     let message = format!(
