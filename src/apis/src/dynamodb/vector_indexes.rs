@@ -17,13 +17,13 @@ use watertable_engine::{
 
 use super::{
     indexes::{Changing, Sizes, projection, projection_out},
-    json::{List, Text},
+    json::List,
     requests::Projection,
     shape::{
         Shaped,
         constraints::{
-            IndexName, KeySchemaAttributeName, PositiveLongObject, SearchSchema, SearchSchemaElementType,
-            VectorDistanceFunction,
+            AttributeName, IndexName, KeySchemaAttributeName, PositiveLongObject, SearchSchema,
+            SearchSchemaElementType, VectorDistanceFunction,
         },
         given, structure,
         violations::{invalid, invalid_parameter},
@@ -44,7 +44,7 @@ structure! { VectorAttributeDefinition {
 }}
 
 structure! { SearchSchemaElement {
-    name: "AttributeName" required Text,
+    name: "AttributeName" required Shaped<AttributeName>,
     kind: "SearchSchemaElementType" required Shaped<SearchSchemaElementType>,
 }}
 
@@ -62,7 +62,7 @@ fn spec(index: VectorIndex) -> VectorIndexSpec {
     let mut filters = Vec::new();
     for element in index.search_schema.into_iter().flat_map(|schema| schema.0.0) {
         let names = if given(element.kind).0.0 == "HASH" { &mut partition } else { &mut filters };
-        names.push(given(element.name).0);
+        names.push(given(element.name).0.0);
     }
     VectorIndexSpec {
         name: given(index.name).0.0,

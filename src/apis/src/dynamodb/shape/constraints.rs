@@ -31,6 +31,7 @@ shapes! {
     StreamViewType:          Text, OneOf(&["NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY"]);
     TimeToLiveAttributeName: Text, Length(1, 255);
     // vectors
+    AttributeName:           Text, Length(0, 65_535);
     SearchSchema:            List<SearchSchemaElement>, Length(1, NO_MAX);
     SearchSchemaElementType: Text, OneOf(&["HASH", "INLINE_FILTER"]);
     SearchVectorList:        List<Value>, Length(1, 4096);
