@@ -14,16 +14,11 @@ from wire import STREAMS, TABLES
 NOT_LOOKED_INTO = {
     "CreateTable.GlobalTableSettingsReplicationMode",
     "CreateTable.GlobalTableSourceArn",
-    "CreateTable.VectorIndexes",
-    "ImportTable.TableCreationParameters.VectorIndexes",
-    "RestoreTableFromBackup.VectorIndexOverride",
-    "RestoreTableToPointInTime.VectorIndexOverride",
     "UpdateTable.DisassociationProtectionEnabled",
     "UpdateTable.GlobalTableSettingsReplicationMode",
     "UpdateTable.GlobalTableWitnessUpdates",
     "UpdateTable.MultiRegionConsistency",
     "UpdateTable.ReplicaUpdates",
-    "UpdateTable.VectorIndexUpdates",
 }
 # Constraints that are not those of the shape: told in the operation's own words, or in DynamoDB's own form.
 OTHER_WORDS = {

@@ -17,7 +17,6 @@ NOT_YET = {
     "DisableKinesisStreamingDestination",
     "EnableKinesisStreamingDestination",
     "ListBulkOperations",
-    "SearchVectors",
     "StartBulkPutItems",
     "UpdateContributorInsights",
     "UpdateGlobalTable",
