@@ -170,9 +170,11 @@ def handlers(_):
     return {"WATERTABLE_HANDLERS": to_json(command), "WATERTABLE_AGENTS": "{}"}
 
 
-def grpc_pytest(name, variables, *inputs):
+def grpc_pytest(name, variables, *inputs, requirements=()):
+    """`requirements`: suites whose packages the tests need, too. The agents run without them."""
+
     def prepare(_):
-        return [tools.python_with_client(), "-m", "pytest", "-q", TESTS / "grpc" / f"test_{name}.py"]
+        return [tools.python_with_client(*requirements), "-m", "pytest", "-q", TESTS / "grpc" / f"test_{name}.py"]
 
     all_inputs = ("tests/grpc", "proto", *inputs)
     return Unit(f"grpc/{name}", with_variables(prepare, variables), all_inputs, tags=(WAITS, EXAMPLES))
@@ -199,6 +201,7 @@ def grpc():
         grpc_pytest("addresses", agents, "docs/cluster.md"),
         grpc_pytest("faults", agents),
         grpc_pytest("writers", agents),
+        grpc_pytest("vectors", agents, "tests/vectors/requirements.txt", requirements=["vectors"]),
         grpc_pytest("recovery", agents),
         grpc_pytest("examples", applications, "docs/examples"),
         grpc_story("failover"),
@@ -283,7 +286,7 @@ def console():
 
 
 def manual():
-    """Only these and `opentofu` read pages, so that a changed page repeats no other suite."""
+    """Only these, `opentofu` and `vectors/manual` read pages, so that a changed page repeats no other suite."""
 
     def part(name, page, *, file=None, arguments=(), requirements=None, variables=None, inputs=(), **options):
         path = f"manual/test_{file or name}.py"
@@ -335,6 +338,18 @@ def manual():
     ]
 
 
+def vectors():
+    def libraries(_):
+        interpreter = tools.separate_python("vectors/libraries.txt")
+        return [interpreter, "-m", "pytest", "-q", TESTS / "vectors" / "test_libraries.py"]
+
+    return [
+        *parts("vectors", ["exact", "backups", "rights", "moving"]),
+        Unit("vectors/libraries", libraries, ("tests/vectors",), tags=(WAITS,)),
+        *parts("vectors", ["manual"], ["docs/vectors.md"]),
+    ]
+
+
 # test_model.py reads the names of the errors from these files.
 ERROR_TABLES = ("src/apis/src/aws/error.rs", "src/core/src/access/signature.rs", "src/core/src/catalog/archive.rs")
 
@@ -374,6 +389,7 @@ UNITS = [
     *parts("storage", ["storage", "damage", "starts", "repairs", "scrubs", "overlaps", "last_resorts"], tags=(WAITS,)),
     *parts("power", ["disk", "writes"], programs=("cc",)),
     *parts("power", ["first_start", "restart"], tags=(WAITS,), programs=("cc",)),
+    *vectors(),
     *sinks(),
     *console(),
     *manual(),

@@ -94,6 +94,19 @@ def python_with_client(*suites):
     return extended_environment("python", ["grpc", *suites], [client_packages() / "python"]) / "bin" / "python"
 
 
+@functools.cache
+def separate_python(requirements):
+    """An interpreter with only the packages of a file below tests/, for those that conflict with the harness's."""
+    file = TESTS / requirements
+
+    def make(folder):
+        call(sys.executable, "-m", "venv", folder)
+        pip(folder / "bin" / "python", "install", "--requirement", file)
+
+    kind = f"python-{file.parent.name}-{file.stem}"
+    return cached(kind, [sys.version, str(CACHE), file], make) / "bin" / "python"
+
+
 def restart_in(interpreter):
     """Starts this script again with `interpreter`, unless that is the one that runs it."""
     if pathlib.Path(sys.prefix) != interpreter.parents[1]:
