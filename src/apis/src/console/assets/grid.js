@@ -5,8 +5,10 @@ import { input } from "./dialog.js";
 import { button, dataTable, el, plural, tell, tellError, update } from "./dom.js";
 import { openItem } from "./item.js";
 import { changeOf, memberOf } from "./merge.js";
-import { brief, idOf, isEqual, keyOf, keyText, line, parseItem, typed } from "./value.js";
+import { brief, idOf, isEqual, isVector, keyOf, keyText, line, parseItem, typed } from "./value.js";
 
+/** Most attributes that a table of items shows unless they are chosen. */
+export const COLUMNS_MAX = 12;
 /** Most members of a set, list or map that a cell shows. The item's dialog has all. */
 const MEMBERS_MAX = 12;
 const TYPE_NAMES = {
@@ -41,7 +43,9 @@ export function valueView(value, decimals = 0) {
         case "L":
         case "M": {
             const members = Object.entries(content);
-            const preview = brief({ S: members.slice(0, 4).map(([, member]) => brief(member, 28)).join(", ") || line(value) }, 28);
+            // The first numbers of an embedding say less than its length does.
+            const preview = members.length > MEMBERS_MAX && isVector(value) ? plural(members.length, "number")
+                : brief({ S: members.slice(0, 4).map(([, member]) => brief(member, 28)).join(", ") || line(value) }, 28);
             return el("details.fold", el("summary", { title: plural(members.length, "member") }, preview),
                 some(members, ([name, member]) => el("div", el("span.muted", `${name}: `), valueView(member))));
         }
@@ -171,7 +175,8 @@ export function createGrid(table, { onSort, onSelect, onChange }) {
             row.querySelector("input").checked = id ? selected.has(id) : selected.size === rows.length;
             const [old, item] = [before.get(id), drawn.items.get(id)];
             const hasChanged = (name) => name && !isEqual(memberOf(old, name), memberOf(item, name));
-            if (isNews && item && !isEqual(old && { M: old }, { M: item })) {
+            // Most rows keep their object, and comparing long vectors takes time.
+            if (isNews && item && item !== old && !isEqual(old && { M: old }, { M: item })) {
                 [...row.cells].forEach((cell, i) => flash(cell, !old || hasChanged(view.columns[i - 1]) ? "--flash" : "--tint"));
                 flash(row, old ? "--tint" : "--flash"); // the spare room behind the cells
             }

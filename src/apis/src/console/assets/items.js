@@ -6,7 +6,7 @@
 import { call } from "./cluster.js";
 import { checkbox, confirm, openForm } from "./dialog.js";
 import { button, count, el, plural, problem, setQuery, tell, tellError, update } from "./dom.js";
-import { createGrid, namesOf } from "./grid.js";
+import { COLUMNS_MAX, createGrid, namesOf } from "./grid.js";
 import { newItem } from "./item.js";
 import { memberOf } from "./merge.js";
 import { askedIn, isSortedByNode, queryOf, requestOf, searchForm, sourceOf } from "./search.js";
@@ -17,7 +17,6 @@ import { exportItems, importFile, writeAll } from "./transfer.js";
 import { idOf, keyOf, order } from "./value.js";
 
 const PAGE = 50;
-const COLUMNS_MAX = 12;
 /** Most items that the browser sorts itself, and most requests for one page. */
 const SORTED_MAX = 5000;
 const REQUESTS_MAX = 10;

@@ -7,6 +7,8 @@ const STRING = /"(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*"/y;
 const WORD = /true|false|null/y;
 const DEPTH_MAX = 100;
 const LINE_WIDTH = 88;
+/** What the editor of an item shows without wrapping. */
+const NUMBERS_WIDTH = 70;
 const RAW = Symbol("raw");
 
 /** An error at a place of a text, whose message names line and column. */
@@ -130,6 +132,20 @@ function inline(value) {
     return JSON.stringify(value);
 }
 
+/** Numbers with as many on each line as fit, so that a vector does not take hundreds of lines. */
+function numberLines(numbers, indent) {
+    const lines = [];
+    for (const text of numbers.map(inline)) {
+        const longer = `${lines.at(-1)}, ${text}`;
+        if (lines.length > 0 && longer.length <= NUMBERS_WIDTH) {
+            lines[lines.length - 1] = longer;
+        } else {
+            lines.push(indent + text);
+        }
+    }
+    return lines;
+}
+
 function block(value, indent, isTop) {
     const line = inline(value);
     const isLeaf = value === null || typeof value !== "object" || value[RAW] !== undefined;
@@ -138,6 +154,9 @@ function block(value, indent, isTop) {
     }
     const inner = `${indent}  `;
     const [open, close] = Array.isArray(value) ? "[]" : "{}";
+    if (Array.isArray(value) && value.every((element) => element?.[RAW] !== undefined)) {
+        return `[\n${numberLines(value, inner).join(",\n")}\n${indent}]`;
+    }
     const parts = Array.isArray(value)
         ? value.map((element) => inner + block(element, inner, false))
         : Object.entries(value).map(

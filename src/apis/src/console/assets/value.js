@@ -22,6 +22,9 @@ const base64Bytes = (text) => (text.length / 4) * 3 - (text.endsWith("==") ? 2 :
 /** The type and the content of an attribute value. */
 export const typed = (value) => Object.entries(value)[0];
 
+/** Whether a value is a list of numbers. It may be absent. */
+export const isVector = (value) => Boolean(value?.L?.every((element) => "N" in element));
+
 const GRPC_CONTENT = {
     m: ({ entries }) => mapFrom(entries),
     l: ({ elements }) => elements.map(valueFrom),
