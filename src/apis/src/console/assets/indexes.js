@@ -17,7 +17,10 @@ export const keyFrom = ({ name, type }) => ({ name, type: type.replace("SCALAR_T
 export const keyChip = ({ name, type }, title) =>
     el("span.key", { title }, name, el("span.muted", ` ${TYPE_NAMES[type]}`));
 
-/** The fields of a key attribute. `value` gives it as gRPC's messages have it; null if it is empty. */
+/**
+ * The fields of a key attribute. `value` gives it as gRPC's messages have it; null if it is empty.
+ * @param {*} hint
+ */
 export function keyFields(id, label, hint = null, properties = {}) {
     const name = input(id, { maxlength: 255, ...properties });
     const type = select(`${id}-type`, KEY_TYPES, "S", { "aria-label": `Type of the ${label.toLowerCase()}` });
@@ -28,38 +31,53 @@ export function keyFields(id, label, hint = null, properties = {}) {
     };
 }
 
+/** The fields that say which attributes an index contains. `value` gives these members of the index. */
+export function projectionFields(id) {
+    const contents = select(`${id}-contents`, CONTENTS, "ALL");
+    const attributes = input(`${id}-attributes`, { placeholder: "total, status" });
+    const attributesField = field("Attributes", attributes, "Separated by commas.");
+    const change = () => {
+        attributesField.hidden = contents.value !== "INCLUDE";
+        attributes.required = !attributesField.hidden;
+    };
+    contents.addEventListener("change", change);
+    change();
+    return {
+        elements: [field("Contains", contents), attributesField],
+        value: () => ({
+            projectionType: `PROJECTION_TYPE_${contents.value}`,
+            nonKeyAttributes: contents.value === "INCLUDE"
+                ? attributes.value.split(",").map((part) => part.trim()).filter(Boolean) : [],
+        }),
+    };
+}
+
 /** The fields that define an index. `value` gives it as gRPC's messages have it. */
 function indexFields(id, mayBeLocal) {
     const name = input(`${id}-name`, { required: true, pattern: NAME, placeholder: "by-customer", autofocus: true });
     const kind = select(`${id}-kind`, KINDS, "GLOBAL");
     const partition = keyFields(`${id}-hash`, "Partition key", null, { required: true, placeholder: "customer" });
     const sort = keyFields(`${id}-range`, "Sort key", null, { placeholder: "none" });
-    const contents = select(`${id}-contents`, CONTENTS, "ALL");
-    const attributes = input(`${id}-attributes`, { placeholder: "total, status" });
-    const attributesField = field("Attributes", attributes, "Separated by commas.");
+    const projection = projectionFields(id);
     const change = () => {
         const isLocal = kind.value === "LOCAL";
         partition.element.hidden = isLocal;
         partition.name.required = !isLocal;
         sort.name.required = isLocal;
-        attributesField.hidden = contents.value !== "INCLUDE";
-        attributes.required = !attributesField.hidden;
     };
-    [kind, contents].forEach((choice) => choice.addEventListener("change", change));
+    kind.addEventListener("change", change);
     change();
     return {
         elements: [
             field("Name of the index", name), mayBeLocal && field("Kind", kind), partition.element, sort.element,
-            field("Contains", contents), attributesField,
+            projection.elements,
         ],
         value: () => ({
             indexName: name.value,
             kind: `INDEX_KIND_${kind.value}`,
             partitionKey: kind.value === "LOCAL" ? [] : [partition.value()],
             sortKey: [sort.value()].filter(Boolean),
-            projectionType: `PROJECTION_TYPE_${contents.value}`,
-            nonKeyAttributes: contents.value === "INCLUDE"
-                ? attributes.value.split(",").map((part) => part.trim()).filter(Boolean) : [],
+            ...projection.value(),
         }),
     };
 }
@@ -106,8 +124,8 @@ function addIndex(tableName, onDone) {
     });
 }
 
-function deleteIndex(tableName, indexName, onDone) {
-    confirm(`Delete index ${indexName}`, `Queries and scans of this index will fail. The items of ${tableName} are kept. `
+function deleteIndex(tableName, indexName, reads, onDone) {
+    confirm(`Delete index ${indexName}`, `${reads} of this index will fail. The items of ${tableName} are kept. `
         + "To get the index back, add it again: it is then rebuilt from the items.",
         "Delete the index", async () => {
             await call("Tables.DeleteIndex", { tableName, indexName });
@@ -116,7 +134,12 @@ function deleteIndex(tableName, indexName, onDone) {
         });
 }
 
-function contentsOf({ projectionType, nonKeyAttributes }) {
+/** The button that deletes an index after asking. `reads` names the requests that will fail without the index. */
+export const deleteIndexButton = (tableName, indexName, reads, onDone) =>
+    el("div.actions", button("Delete", () => deleteIndex(tableName, indexName, reads, onDone), "small quiet",
+        { "aria-label": `Delete index ${indexName}` }));
+
+export function contentsOf({ projectionType, nonKeyAttributes }) {
     const texts = {
         PROJECTION_TYPE_ALL: "whole items", PROJECTION_TYPE_KEYS_ONLY: "keys",
         PROJECTION_TYPE_INCLUDE: ["keys", ...nonKeyAttributes].join(", "),
@@ -124,7 +147,7 @@ function contentsOf({ projectionType, nonKeyAttributes }) {
     return texts[projectionType];
 }
 
-function statusOf({ status, copiedPercent }) {
+export function statusOf({ status, copiedPercent }) {
     if (status === "INDEX_STATUS_ACTIVE") {
         return badge("active", "ok");
     }
@@ -142,8 +165,7 @@ function indexRow(tableName, described, onDone) {
             el("strong", name), isGlobal ? "global" : "local",
             [chips(partitionKey, "Partition key"), chips(sortKey, "Sort key")], contentsOf(index), statusOf(described),
             count(itemCount), bytes(sizeBytes),
-            isGlobal && el("div.actions", button("Delete", () => deleteIndex(tableName, name, onDone), "small quiet",
-                { "aria-label": `Delete index ${name}` })),
+            isGlobal && deleteIndexButton(tableName, name, "Queries and scans", onDone),
         ],
     };
 }
@@ -156,6 +178,6 @@ export function indexesCard(tableName, indexes, onDone) {
     ];
     return el("section.card", el("div.card-head", el("h2", "Indexes"), el("span.grow"),
         button("Add index", () => addIndex(tableName, onDone), "small")),
-    indexes.length === 0 ? el("p.muted", "None: items are found by the key of the table only.")
+    indexes.length === 0 ? el("p.muted", "None: queries use the key of the table only.")
         : dataTable("Indexes", heads, indexes.map((described) => indexRow(tableName, described, onDone))));
 }
