@@ -30,6 +30,7 @@ files! {
     "backups.js",
     "chart.js",
     "cluster.js",
+    "condition.js",
     "consumers.js",
     "dialog.js",
     "dom.js",
@@ -47,6 +48,7 @@ files! {
     "lineage.js",
     "logo.svg",
     "merge.js",
+    "nearest.js",
     "node.js",
     "palette.js",
     "placement.js",
@@ -74,6 +76,7 @@ files! {
     "triggers.js",
     "undo.js",
     "value.js",
+    "vectors.js",
     "version.js",
 }
 

@@ -39,7 +39,7 @@ function obstacle(text, heads, rows, ...more) {
         el("tbody", rows.map(([path, ...values]) => el("tr", el("th", { scope: "row" }, path), values.map(cell)))))), more);
 }
 
-/** The form that changes an item, or makes one like `model` if none is shown. `table` is `{name, keys, createdMs}`. */
+/** The form that changes an item, or makes one like `model` if none is shown. `table` is `{name, keys, createdMs, vectorSearch?}`. */
 function editItem(table, opened, onDone, model = null) {
     const { name: tableName, keys } = table;
     let shown = opened; // what the text was made from, and the item has to be still
@@ -146,11 +146,18 @@ function editItem(table, opened, onDone, model = null) {
         dialog.close();
         editItem(table, null, onDone, { ...item, [name]: opened[name].S ? { S: `${opened[name].S}-copy` } : example[name] });
     });
+    const similar = opened && table.vectorSearch?.indexFor(opened) && button("Find similar", () => {
+        dialog.close();
+        return table.vectorSearch.findSimilar(opened);
+    });
+    if (similar) {
+        text.addEventListener("input", () => { similar.disabled = true; }); // closing would discard what was typed
+    }
     const { dialog, message, action } = openForm(shown ? titleOf(shown) : "New item", [
         segmented("item-form", "Form", [["plain", "Plain JSON"], ["typed", "DynamoDB JSON"]], form, turn),
         field("Item", text, shown ? `As it was when you opened it. Another ${keys.map(({ name }) => name).join(" or ")} creates a new item; this one stays.`
             : "Sets and binaries keep their type: {\"SS\": [\"a\"]}."),
-    ], { submit: shown ? "Save" : "Make the item", run, wide: true, extra: [remove, duplicate] });
+    ], { submit: shown ? "Save" : "Make the item", run, wide: true, extra: [remove, duplicate, similar] });
     if (opened) {
         const closed = new AbortController();
         dialog.addEventListener("close", () => closed.abort());

@@ -8,17 +8,21 @@ import {
 import { expiryPanel } from "./expiry.js";
 import { indexesCard } from "./indexes.js";
 import { itemsBrowser } from "./items.js";
+import { VectorSearch } from "./nearest.js";
 import { placementMap } from "./placement.js";
 import { activityCard, settingsCard, tagsOf } from "./settings.js";
 import { statementCard } from "./statement.js";
 import { streamPanel } from "./streamswitch.js";
 import { deleteTable, keyChips, keysOf, statusBadge } from "./tables.js";
+import { vectorIndexesCard } from "./vectors.js";
 
 const EVERY_MILLIS = 3000;
 
 /** The part of all hashes that a partition has. */
 const share = ({ firstHash, lastHash }) =>
     Number(((BigInt(lastHash) - BigInt(firstHash) + 1n) * 10_000n) >> 64n) / 100;
+
+const isActive = ({ status }) => status === "INDEX_STATUS_ACTIVE";
 
 const hashText = (hash) => BigInt(hash).toString(16).padStart(16, "0");
 
@@ -60,11 +64,14 @@ function partitionsCard({ partitions }) {
 
 export function tablePage({ root, signal, query, parts: [name] }) {
     const [head, stream, expiry, indexes, partitions, items, statement, end, settings] = Array.from({ length: 9 }, () => el("div"));
+    const nearest = el("div");
+    const vectors = el("div");
     let [streamArn, load] = [false, null];
     const [activity, backups] = [activityCard(() => streamArn, signal), tableBackups(name, signal)];
-    root.append(head, items, stream, activity, statement, indexes, expiry, backups, settings, partitions, end);
+    root.append(head, items, nearest, stream, activity, statement, indexes, vectors, expiry, backups, settings, partitions, end);
     update(head, pageHead(name));
     let browser = null;
+    let vectorSearch = null;
     const draw = (table) => {
         update(head, pageHead(name, facts(
             ["Status", statusBadge(table.TableStatus)], ["Key", keyChips(table)],
@@ -75,15 +82,20 @@ export function tablePage({ root, signal, query, parts: [name] }) {
         if (!browser && table.TableStatus !== "CREATING") {
             const types = new Map(table.AttributeDefinitions.map((one) => [one.AttributeName, one.AttributeType]));
             const known = { name, keys: keysOf(table), types, createdMs: table.CreationDateTime * 1000 };
+            vectorSearch = new VectorSearch(known, signal, () => browser?.refresh());
+            known.vectorSearch = vectorSearch; // for "Find similar" in the dialogs of items
+            nearest.append(vectorSearch.element);
             browser = itemsBrowser(known, query, signal, () => refresh());
             items.append(browser.element);
             statement.append(statementCard({ ...known, signal, onWrite: browser.refresh }));
         }
     };
-    const drawMore = ({ indexes: described, timeToLive }) => {
+    const drawMore = ({ indexes: described, vectorIndexes = [], timeToLive }) => {
         update(expiry, expiryPanel(name, timeToLive, refresh));
         update(indexes, indexesCard(name, described, refresh));
-        browser?.offer(described.filter(({ status }) => status === "INDEX_STATUS_ACTIVE"));
+        update(vectors, vectorIndexesCard(name, vectorIndexes, refresh));
+        browser?.offer(described.filter(isActive));
+        vectorSearch?.offer(vectorIndexes.filter(isActive).map(({ index }) => index));
     };
     const refresh = poll(signal, EVERY_MILLIS, async () => {
         const { Table: table } = await call("DescribeTable", { TableName: name }, signal);
@@ -103,10 +115,11 @@ export function tablePage({ root, signal, query, parts: [name] }) {
         if (error.name === "ResourceNotFoundException") {
             update(head, pageHead(name));
             update(stream, problem(new Error(`There is no table ${name}.`)), el("p", link("#/tables", "All tables")));
-            [expiry, indexes, partitions, items, statement, end, settings].forEach((area) => area.replaceChildren());
+            [expiry, indexes, vectors, partitions, items, nearest, statement, end, settings].forEach((area) => area.replaceChildren());
             activity.hidden = true;
             browser?.follow(false);
             browser = null;
+            vectorSearch = null;
         } else if (!browser) {
             update(stream, problem(error));
         }
