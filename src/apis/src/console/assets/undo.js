@@ -154,6 +154,7 @@ async function follow(reports, area) {
 export function openUndo(streamArn, tableName, selected, onBegin) {
     const [area, selection] = [el("div.undo"), { ...selected }];
     const byAttribute = checkbox("undo-by-attribute", "Put back single attributes of items that have later changes");
+    /** @type {HTMLInputElement} */
     const kept = input("undo-kept", { disabled: true });
     const keptField = field(
         "Attributes that keep their present values",
@@ -168,7 +169,10 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
         running.abort();
         running = new AbortController();
         kept.disabled = !byAttribute.box.checked;
-        const keptNames = kept.value.split(",").map((name) => name.trim()).filter(Boolean);
+        const keptNames = kept.value
+            .split(",")
+            .map((name) => name.trim())
+            .filter(Boolean);
         const request = {
             streamArn,
             selection,
