@@ -34,6 +34,12 @@ def _encoded(value):
             for kind in "snb":
                 if all(member.HasField(kind) for member in members):
                     return AttributeValue(**{f"{kind}s": {"members": [getattr(member, kind) for member in members]}})
+        # The arrays and numbers of numpy, and array.array. A memoryview is more likely meant as bytes than as a list.
+        case _ if hasattr(value, "tolist") and not isinstance(value, memoryview):
+            plain = value.tolist()
+            # numpy returns a number unchanged if Python has no type for it.
+            if type(plain) is not type(value):
+                return _encoded(plain)
     raise TypeError(f"{value!r} is no attribute value")
 
 

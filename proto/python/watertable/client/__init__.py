@@ -3,7 +3,7 @@
 Numbers are read as Decimal, which keeps all their digits."""
 
 from ._blocking import Batch, Changes, Client, Consumer, Table
-from ._records import Change, Index, Item, Page, TableInfo, Writer
+from ._records import Change, Index, Item, Page, SearchResult, TableInfo, VectorIndex, VectorIndexInfo, Writer
 from ._transaction import Transaction
 from .errors import Cancelled, ConditionFailed, Error, Gap, NotFound, Rejected, Unavailable, Unknown
 
@@ -22,10 +22,13 @@ __all__ = [
     "NotFound",
     "Page",
     "Rejected",
+    "SearchResult",
     "Table",
     "TableInfo",
     "Transaction",
     "Unavailable",
     "Unknown",
+    "VectorIndex",
+    "VectorIndexInfo",
     "Writer",
 ]

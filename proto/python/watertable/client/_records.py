@@ -1,10 +1,10 @@
 """What the client takes and returns, and its conversion to messages."""
 
 import base64
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from typing import Any, Literal
+from typing import Any, Literal, SupportsFloat, cast, get_args
 
 from google.protobuf.message import DecodeError
 
@@ -18,6 +18,9 @@ Item = dict[str, Any]
 Attributes = Mapping[str, Any]
 Names = Mapping[str, str] | None
 View = Literal["KEYS_ONLY", "NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES"]
+Distance = Literal["COSINE", "EUCLIDEAN", "DOT_PRODUCT"]
+# A numpy array is no Sequence.
+Vector = Iterable[SupportsFloat]
 
 
 def time_of(millis: int) -> datetime:
@@ -44,6 +47,34 @@ def key_attribute(text: str) -> tables.KeyAttribute:
     return tables.KeyAttribute(name=name, type=tables.ScalarType.Value(f"SCALAR_TYPE_{kind}"))
 
 
+def key_text(key: tables.KeyAttribute) -> str:
+    return f"{key.name}:{tables.ScalarType.Name(key.type)[-1]}"
+
+
+def projection_type(include: Sequence[str] | None) -> tables.ProjectionType.ValueType:
+    if include is None:
+        return tables.PROJECTION_TYPE_ALL
+    return tables.PROJECTION_TYPE_INCLUDE if include else tables.PROJECTION_TYPE_KEYS_ONLY
+
+
+def unsigned(name: str, number: int) -> int:
+    """A number for a field of 32 bits. The node checks its actual limits."""
+    if not 0 <= number < 2**32:
+        raise errors.Rejected(f"{name} is out of range: {number}", "ValidationException")
+    return number
+
+
+def components(vector: Vector) -> list[float]:
+    if isinstance(vector, (str, bytes, bytearray)):
+        raise TypeError(f"a vector is a sequence of numbers, not a {type(vector).__name__}")
+    # That is faster for a numpy array, and makes the rows of a matrix lists, which are refused.
+    numbers = list(vector.tolist() if hasattr(vector, "tolist") else vector)
+    for number in numbers:
+        if not hasattr(number, "__float__"):
+            raise TypeError(f"a vector is a sequence of numbers, but this one has a {type(number).__name__}")
+    return [float(number) for number in numbers]
+
+
 def stream_specification(view: View | None) -> tables.StreamSpecification:
     kind = tables.StreamViewType.Value(f"STREAM_VIEW_TYPE_{view or 'UNSPECIFIED'}")
     return tables.StreamSpecification(enabled=view is not None, view_type=kind)
@@ -60,15 +91,79 @@ class Index:
     local: bool = False
 
     def message(self) -> tables.Index:
-        some = tables.PROJECTION_TYPE_INCLUDE if self.include else tables.PROJECTION_TYPE_KEYS_ONLY
         return tables.Index(
             index_name=self.name,
             kind=tables.INDEX_KIND_LOCAL if self.local else tables.INDEX_KIND_GLOBAL,
             partition_key=[key_attribute(self.key)],
             sort_key=[key_attribute(self.sort)] if self.sort else [],
-            projection_type=tables.PROJECTION_TYPE_ALL if self.include is None else some,
+            projection_type=projection_type(self.include),
             non_key_attributes=self.include,
         )
+
+
+@dataclass(frozen=True)
+class VectorIndex:
+    """Finds the items whose `attribute`, a list of `dimensions` numbers, is nearest to a given vector."""
+
+    name: str
+    attribute: str
+    # 1 to 4,096.
+    dimensions: int
+    distance: Distance = "COSINE"
+    # A partition key, such as "tenant:S". Each search must then name one value of it, and finds only items with that.
+    key: str | None = None
+    # The attributes on which a search may have other conditions, such as "year:N".
+    filters: Sequence[str] = ()
+    # What a search can return besides the attributes above and the table's key; None: all.
+    include: Sequence[str] | None = None
+
+    def message(self) -> tables.VectorIndex:
+        if self.distance not in get_args(Distance):
+            message = f"a distance is COSINE, EUCLIDEAN or DOT_PRODUCT, not {self.distance!r}"
+            raise errors.Rejected(message, "ValidationException")
+        return tables.VectorIndex(
+            index_name=self.name,
+            vector_attribute=self.attribute,
+            dimensions=unsigned("dimensions", self.dimensions),
+            distance_function=tables.DistanceFunction.Value(f"DISTANCE_FUNCTION_{self.distance}"),
+            partition_key=key_attribute(self.key) if self.key else None,
+            filters=[key_attribute(text) for text in self.filters],
+            projection_type=projection_type(self.include),
+            non_key_attributes=self.include,
+        )
+
+    @classmethod
+    def of(cls, index: tables.VectorIndex) -> "VectorIndex":
+        distance = tables.DistanceFunction.Name(index.distance_function).removeprefix("DISTANCE_FUNCTION_")
+        includes_all = index.projection_type == tables.PROJECTION_TYPE_ALL
+        return cls(
+            name=index.index_name,
+            attribute=index.vector_attribute,
+            dimensions=index.dimensions,
+            distance=cast(Distance, distance),
+            key=key_text(index.partition_key) if index.HasField("partition_key") else None,
+            filters=tuple(map(key_text, index.filters)),
+            include=None if includes_all else tuple(index.non_key_attributes),
+        )
+
+
+@dataclass(frozen=True)
+class VectorIndexInfo:
+    index: VectorIndex
+    # "CREATING", or "ACTIVE" once it can be searched.
+    status: str
+
+    @classmethod
+    def of(cls, described: tables.VectorIndexDescription) -> "VectorIndexInfo":
+        status = tables.IndexStatus.Name(described.status).removeprefix("INDEX_STATUS_")
+        return cls(VectorIndex.of(described.index), status)
+
+
+@dataclass(frozen=True)
+class SearchResult:
+    item: Item
+    # By the index's distance function. Lower is nearer, except with "DOT_PRODUCT".
+    score: float
 
 
 @dataclass(frozen=True)
@@ -85,24 +180,24 @@ class TableInfo:
     partitions: int
     # Whether its changes name their writer.
     record_writers: bool = False
+    # In the order of their creation. They are not in `indexes`.
+    vector_indexes: list[VectorIndexInfo] = field(default_factory=list)
 
     @classmethod
     def of(cls, table: tables.TableDescription) -> "TableInfo":
-        def text(key: tables.KeyAttribute) -> str:
-            return f"{key.name}:{tables.ScalarType.Name(key.type)[-1]}"
-
         view = tables.StreamViewType.Name(table.stream.view_type).removeprefix("STREAM_VIEW_TYPE_")
         return cls(
             name=table.table_name,
             status=tables.TableStatus.Name(table.status).removeprefix("TABLE_STATUS_"),
-            key=text(table.key_schema.partition_key),
-            sort=text(table.key_schema.sort_key) if table.key_schema.HasField("sort_key") else None,
+            key=key_text(table.key_schema.partition_key),
+            sort=key_text(table.key_schema.sort_key) if table.key_schema.HasField("sort_key") else None,
             stream=view if table.stream.enabled else None,
             stream_arn=table.latest_stream_arn or None,
             time_to_live=table.time_to_live.attribute_name if table.time_to_live.enabled else None,
             indexes=[it.index.index_name for it in table.indexes],
             partitions=len(table.partitions),
             record_writers=table.record_writers,
+            vector_indexes=[VectorIndexInfo.of(described) for described in table.vector_indexes],
         )
 
 

@@ -1,6 +1,7 @@
 """The calls to one table."""
 
 import itertools
+import math
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
@@ -22,13 +23,18 @@ from ._records import (
     Item,
     Names,
     Page,
+    SearchResult,
     TableInfo,
+    Vector,
+    VectorIndex,
     View,
+    components,
     key_of_cursor,
     millis_of,
     optional_item,
     placeholders,
     stream_specification,
+    unsigned,
 )
 from ._retry import Intent
 
@@ -54,10 +60,13 @@ class Table:
     def __init__(self, nodes: Nodes, name: str) -> None:
         self._nodes, self.name = nodes, name
 
-    async def describe(self) -> TableInfo:
+    async def _description(self) -> tables.TableDescription:
         request = tables.DescribeTableRequest(table_name=self.name)
         answer = await self._nodes.call("Tables/DescribeTable", request, tables.DescribeTableResponse, Intent.READ)
-        return TableInfo.of(answer.table)
+        return answer.table
+
+    async def describe(self) -> TableInfo:
+        return TableInfo.of(await self._description())
 
     async def _await_active(self) -> None:
         deadline = time.monotonic() + self._nodes.timeout
@@ -92,7 +101,29 @@ class Table:
         request = tables.CreateIndexRequest(table_name=self.name, index=index.message())
         await self._nodes.call("Tables/CreateIndex", request, tables.CreateIndexResponse, Intent.WRITE)
 
+    async def create_vector_index(self, index: VectorIndex) -> None:
+        """The index can be searched once `wait_index` returns."""
+        request = tables.CreateIndexRequest(table_name=self.name, vector_index=index.message())
+        await self._nodes.call("Tables/CreateIndex", request, tables.CreateIndexResponse, Intent.WRITE)
+
+    async def wait_index(self, name: str, *, timeout: float | None = None) -> None:
+        """Waits until an index or a vector index can be read. Raises Unavailable after `timeout` seconds.
+
+        By default there is no limit, because the time grows with the table."""
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        for attempt in itertools.count(1):
+            table = await self._description()
+            statuses = {known.index.index_name: known.status for known in table.indexes}
+            statuses |= {known.index.index_name: known.status for known in table.vector_indexes}
+            if name not in statuses:
+                raise errors.NotFound(f"table {self.name} has no index {name}")
+            if statuses[name] == tables.INDEX_STATUS_ACTIVE:
+                return
+            unfinished = errors.Unavailable(f"index {name} of table {self.name} is still being created")
+            await self._nodes.repeat(attempt, deadline, unfinished)
+
     async def delete_index(self, name: str) -> None:
+        """Deletes a global index or a vector index."""
         request = tables.DeleteIndexRequest(table_name=self.name, index_name=name)
         await self._nodes.call("Tables/DeleteIndex", request, tables.DeleteIndexResponse, Intent.WRITE)
 
@@ -291,6 +322,35 @@ class Table:
             **placeholders(values, names),
         )
         return Page.of(await self._nodes.call("Items/Scan", request, items.ScanResponse, Intent.READ))
+
+    async def search_vectors(
+        self,
+        index: str,
+        vector: Vector,
+        *,
+        top_k: int = 10,
+        condition: str | None = None,
+        values: Attributes | None = None,
+        names: Names = None,
+        projection: str | None = None,
+    ) -> list[SearchResult]:
+        """The items of a vector index that are nearest to a vector, nearest first. It is eventually consistent.
+
+        `vector`: any sequence of numbers, also a numpy array.
+        `top_k`: how many items to find, 1 to 100.
+        `condition`: on the index's `key` and `filters`. An index with a `key` needs one.
+        `projection`: by default all that the index has, except the vector."""
+        request = items.SearchVectorsRequest(
+            table_name=self.name,
+            index_name=index,
+            search_vector=components(vector),
+            top_k=unsigned("top_k", top_k),
+            search_condition_expression=condition,
+            projection_expression=projection,
+            **placeholders(values, names),
+        )
+        answer = await self._nodes.call("Items/SearchVectors", request, items.SearchVectorsResponse, Intent.READ)
+        return [SearchResult(decode(result.item), result.score) for result in answer.search_results]
 
     async def batch_write(
         self, *, put: Iterable[Attributes] = (), delete: Iterable[Attributes] = (), traceparent: str | None = None

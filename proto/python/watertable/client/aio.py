@@ -11,7 +11,7 @@ from . import _transaction, _transport, errors
 from ._changes import Changes
 from ._consumer import Batch, Consumer
 from ._nodes import Nodes
-from ._records import Attributes, Index, Item, View, key_attribute, stream_specification
+from ._records import Attributes, Index, Item, VectorIndex, View, key_attribute, stream_specification
 from ._retry import Intent
 from ._table import Table
 from ._transaction import Transaction
@@ -59,6 +59,7 @@ class Client:
         partitions: int = 0,
         retention: timedelta = timedelta(),
         record_writers: bool = False,
+        vector_indexes: Sequence[VectorIndex] = (),
     ) -> Table:
         """Its keys are written as "id:S". Returns when it can be used.
 
@@ -73,11 +74,16 @@ class Client:
             partitions=partitions,
             retention_ms=retention // timedelta(milliseconds=1),
             record_writers=record_writers,
+            vector_indexes=[index.message() for index in vector_indexes],
         )
         answer = await self._nodes.call("Tables/CreateTable", request, tables.CreateTableResponse, Intent.WRITE)
-        # An older node ignores the field.
+        # An older node ignores these fields.
         if record_writers and not answer.table.record_writers:
             raise errors.Unknown(f"table {name} is created, but records no writers: that needs Watertable 0.5 or later")
+        if len(answer.table.vector_indexes) < len(request.vector_indexes):
+            raise errors.Unknown(
+                f"table {name} is created, but without its vector indexes: they need Watertable 0.5 or later"
+            )
         table = self.table(name)
         await table._await_active()
         return table

@@ -24,7 +24,7 @@ class Unknown(Error):
 
 
 class NotFound(Rejected):
-    """There is no such table, stream or consumer."""
+    """There is no such table, index, stream or consumer."""
 
 
 class ConditionFailed(Rejected):
