@@ -3,7 +3,15 @@
 import { type ListTablesResponse, TablesDefinition } from "../watertable/v1/tables.js";
 import { Unknown } from "./errors.js";
 import { type ClientOptions, Nodes } from "./nodes.js";
-import { type Index, indexMessage, keyAttribute, streamSpecification, type View } from "./records.js";
+import {
+    type Index,
+    indexMessage,
+    keyAttribute,
+    streamSpecification,
+    type VectorIndex,
+    type View,
+    vectorIndexMessage,
+} from "./records.js";
 import { Table } from "./table.js";
 import { commit, read, type Transaction } from "./transaction.js";
 import type { Attributes, Item } from "./values.js";
@@ -20,6 +28,7 @@ export interface NewTable {
     retentionMillis?: number;
     /** Whether its changes name their writer. */
     recordWriters?: boolean;
+    vectorIndexes?: VectorIndex[];
 }
 
 /** A cluster. A call is repeated until its timeout, and a write counts once. */
@@ -45,7 +54,7 @@ export class Client {
     /** Returns when it can be used. */
     async createTable<T = Item>(
         tableName: string,
-        { key, sort, stream, indexes, partitions, retentionMillis = 0, recordWriters }: NewTable,
+        { key, sort, stream, indexes, partitions, retentionMillis = 0, recordWriters, vectorIndexes }: NewTable,
     ): Promise<Table<T>> {
         const request = {
             tableName,
@@ -55,12 +64,18 @@ export class Client {
             partitions,
             retentionMs: BigInt(retentionMillis),
             recordWriters,
+            vectorIndexes: vectorIndexes?.map(vectorIndexMessage),
         };
         const created = await this.#nodes.call("Tables", tables.createTable, request, "write");
-        // An older node ignores the field.
+        // An older node ignores these fields.
         if (recordWriters && !created.table?.recordWriters) {
             throw new Unknown(
                 `table ${tableName} is created, but records no writers: that needs Watertable 0.5 or later`,
+            );
+        }
+        if (vectorIndexes?.length && !created.table?.vectorIndexes.length) {
+            throw new Unknown(
+                `table ${tableName} is created, but without its vector indexes: they need Watertable 0.5 or later`,
             );
         }
         const table = this.table<T>(tableName);

@@ -20,7 +20,7 @@ export class Unavailable extends WatertableError {}
 /** The write may have happened, or may still happen. */
 export class Unknown extends WatertableError {}
 
-/** There is no such table, stream or consumer. */
+/** There is no such table, index, stream or consumer. */
 export class NotFound extends Rejected {}
 
 /** The item does not meet the condition of a write. */

@@ -18,7 +18,27 @@ export type { ConsumerOptions } from "./member.js";
 export type { ClientOptions } from "./nodes.js";
 export type { Page, PageRequest } from "./pages.js";
 export type { Decision, Handler, ProcessOptions } from "./process.js";
-export type { Change, Expressions, Index, TableInfo, Traced, View, Writer } from "./records.js";
-export type { QueryOptions, ReadOptions, ScanOptions, Table, WriteOptions } from "./table.js";
+export type {
+    Change,
+    Distance,
+    Expressions,
+    Index,
+    SearchResult,
+    TableInfo,
+    Traced,
+    VectorIndex,
+    VectorIndexInfo,
+    View,
+    Writer,
+} from "./records.js";
+export type {
+    QueryOptions,
+    ReadOptions,
+    ScanOptions,
+    SearchOptions,
+    Table,
+    WaitOptions,
+    WriteOptions,
+} from "./table.js";
 export { Transaction } from "./transaction.js";
 export { Decimal, type Item, type Value } from "./values.js";

@@ -236,8 +236,8 @@ export class Nodes {
     }
 
     /** Runs a step until it returns no error. That is thrown if the time is over. */
-    async repeat(step: () => Promise<Error | undefined>): Promise<void> {
-        const deadline = performance.now() + this.timeoutMillis;
+    async repeat(step: () => Promise<Error | undefined>, timeoutMillis = this.timeoutMillis): Promise<void> {
+        const deadline = performance.now() + timeoutMillis;
         for (let attempt = 1; ; attempt++) {
             const error = await step();
             if (!error) return;

@@ -3,6 +3,7 @@
 import type { AttributeValue } from "../watertable/v1/items.js";
 import { type Record as ChangeMessage, EventName } from "../watertable/v1/streams.js";
 import * as tables from "../watertable/v1/tables.js";
+import { Rejected } from "./errors.js";
 import { type Attributes, decode, encode, type Item, type Key } from "./values.js";
 
 export type View = "KEYS_ONLY" | "NEW_IMAGE" | "OLD_IMAGE" | "NEW_AND_OLD_IMAGES";
@@ -32,6 +33,36 @@ export interface Index {
     local?: boolean;
 }
 
+export type Distance = "COSINE" | "EUCLIDEAN" | "DOT_PRODUCT";
+
+/** Finds the items whose `attribute`, a list of `dimensions` numbers, is nearest to a given vector. */
+export interface VectorIndex {
+    name: string;
+    attribute: string;
+    /** 1 to 4,096. */
+    dimensions: number;
+    /** By default "COSINE". */
+    distance?: Distance;
+    /** A partition key, such as "tenant:S". Each search must then name one value of it, and finds only items with that. */
+    key?: string;
+    /** The attributes on which a search may have other conditions, such as "year:N". */
+    filters?: string[];
+    /** What a search can return besides the attributes above and the table's key; by default all. */
+    include?: string[];
+}
+
+export interface VectorIndexInfo {
+    index: VectorIndex;
+    /** "CREATING", or "ACTIVE" once it can be searched. */
+    status: string;
+}
+
+export interface SearchResult<T = Item> {
+    item: T;
+    /** By the index's distance function. Lower is nearer, except with "DOT_PRODUCT". */
+    score: number;
+}
+
 export interface TableInfo {
     name: string;
     status: string;
@@ -45,6 +76,8 @@ export interface TableInfo {
     partitions: number;
     /** Whether its changes name their writer. */
     recordWriters?: boolean;
+    /** In the order of their creation. They are not in `indexes`. `describe` always sets this. */
+    vectorIndexes?: VectorIndexInfo[];
 }
 
 /** Who made a change. */
@@ -92,25 +125,76 @@ export function keyAttribute(text: string): tables.KeyAttribute {
     return { name, type: tables.ScalarType[`SCALAR_TYPE_${type as "S" | "N" | "B"}`] };
 }
 
+function keyText(key: tables.KeyAttribute): string {
+    return `${key.name}:${tables.ScalarType[key.type].at(-1)}`;
+}
+
+function projectionType(include: string[] | undefined): tables.ProjectionType {
+    const some = include?.length ? "INCLUDE" : "KEYS_ONLY";
+    return tables.ProjectionType[`PROJECTION_TYPE_${include ? some : "ALL"}`];
+}
+
+/** A number for a field of 32 bits. The node checks its actual limits. */
+export function unsigned(name: string, number: number): number {
+    if (!Number.isInteger(number) || number < 0 || number >= 2 ** 32) {
+        throw new Rejected(`${name} is out of range, or no integer: ${number}`, "ValidationException");
+    }
+    return number;
+}
+
 export function streamSpecification(view: View | null): tables.StreamSpecification {
     return { enabled: view !== null, viewType: tables.StreamViewType[`STREAM_VIEW_TYPE_${view ?? "UNSPECIFIED"}`] };
 }
 
 export function indexMessage({ name, key, sort, include, local }: Index): tables.Index {
-    const some = include?.length ? "INCLUDE" : "KEYS_ONLY";
     return {
         indexName: name,
         kind: local ? tables.IndexKind.INDEX_KIND_LOCAL : tables.IndexKind.INDEX_KIND_GLOBAL,
         partitionKey: [keyAttribute(key)],
         sortKey: sort ? [keyAttribute(sort)] : [],
-        projectionType: tables.ProjectionType[`PROJECTION_TYPE_${include ? some : "ALL"}`],
+        projectionType: projectionType(include),
         nonKeyAttributes: include ?? [],
     };
 }
 
+export function vectorIndexMessage(index: VectorIndex): tables.VectorIndex {
+    const distanceFunction = tables.DistanceFunction[`DISTANCE_FUNCTION_${index.distance ?? "COSINE"}`];
+    // The node would take a misspelled one for the default.
+    if (!distanceFunction) {
+        const message = `a distance is COSINE, EUCLIDEAN or DOT_PRODUCT, not ${index.distance}`;
+        throw new Rejected(message, "ValidationException");
+    }
+    return {
+        indexName: index.name,
+        vectorAttribute: index.attribute,
+        dimensions: unsigned("dimensions", index.dimensions),
+        distanceFunction,
+        partitionKey: index.key ? keyAttribute(index.key) : undefined,
+        filters: index.filters?.map(keyAttribute) ?? [],
+        projectionType: projectionType(index.include),
+        nonKeyAttributes: index.include ?? [],
+    };
+}
+
+function vectorIndexInfo(described: tables.VectorIndexDescription): VectorIndexInfo {
+    const index = described.index ?? tables.VectorIndex.create();
+    const includesAll = index.projectionType === tables.ProjectionType.PROJECTION_TYPE_ALL;
+    return {
+        index: {
+            name: index.indexName,
+            attribute: index.vectorAttribute,
+            dimensions: index.dimensions,
+            distance: tables.DistanceFunction[index.distanceFunction].replace("DISTANCE_FUNCTION_", "") as Distance,
+            key: index.partitionKey && keyText(index.partitionKey),
+            filters: index.filters.map(keyText),
+            include: includesAll ? undefined : index.nonKeyAttributes,
+        },
+        status: tables.IndexStatus[described.status].replace("INDEX_STATUS_", ""),
+    };
+}
+
 export function tableInfo(table: tables.TableDescription = tables.TableDescription.create()): TableInfo {
-    const text = (key?: tables.KeyAttribute): string | undefined =>
-        key && `${key.name}:${tables.ScalarType[key.type].at(-1)}`;
+    const text = (key?: tables.KeyAttribute): string | undefined => key && keyText(key);
     return {
         name: table.tableName,
         status: tables.TableStatus[table.status].replace("TABLE_STATUS_", ""),
@@ -124,6 +208,7 @@ export function tableInfo(table: tables.TableDescription = tables.TableDescripti
         indexes: table.indexes.map((it) => it.index?.indexName ?? ""),
         partitions: table.partitions.length,
         recordWriters: table.recordWriters,
+        vectorIndexes: table.vectorIndexes.map(vectorIndexInfo),
     };
 }
 

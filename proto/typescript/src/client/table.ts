@@ -9,10 +9,10 @@ import {
     type ScanRequest,
     type WriteRequest,
 } from "../watertable/v1/items.js";
-import { TablesDefinition, type UpdateTableRequest } from "../watertable/v1/tables.js";
+import { IndexStatus, TablesDefinition, type UpdateTableRequest } from "../watertable/v1/tables.js";
 import { Changes } from "./changes.js";
 import { Consumer } from "./consumer.js";
-import { Rejected, Unavailable, Unknown, WatertableError } from "./errors.js";
+import { NotFound, Rejected, Unavailable, Unknown, WatertableError } from "./errors.js";
 import { type ConsumerOptions, Member } from "./member.js";
 import type { CallOptions, Nodes } from "./nodes.js";
 import { allItems, onePage, type Page, type PageRequest, type ReadPage } from "./pages.js";
@@ -22,16 +22,21 @@ import {
     expressions,
     type Index,
     indexMessage,
+    type SearchResult,
     streamSpecification,
     type TableInfo,
     type Traced,
     tableInfo,
+    unsigned,
+    type VectorIndex,
     type View,
+    vectorIndexMessage,
 } from "./records.js";
 import { type Attributes, decode, encode, type Input, type Item, type Key } from "./values.js";
 
 const [items, tables] = [ItemsDefinition.methods, TablesDefinition.methods];
 const [WRITES_MAX, READS_MAX] = [25, 100];
+const DEFAULT_TOP_K = 10;
 
 export interface WriteOptions extends Expressions, Traced {
     /** Cancels the call. It then throws the signal's reason, or `Unknown` if the write may have happened. */
@@ -63,6 +68,23 @@ export interface QueryOptions extends PageOptions {
 export interface ScanOptions extends PageOptions {
     /** Its number from 0, and how many there are. */
     segment?: [number, number];
+}
+
+/** Its `condition` is on the index's `key` and `filters`. An index with a `key` needs one. */
+export interface SearchOptions extends Expressions {
+    /** How many items to find: 1 to 100; by default 10. */
+    topK?: number;
+    /** By default all that the index has, except the vector. */
+    projection?: string;
+    /** Cancels the call, which then throws the signal's reason. */
+    signal?: AbortSignal;
+}
+
+export interface WaitOptions {
+    /** Then the call throws `Unavailable`. By default there is no limit, because the time grows with the table. */
+    timeoutMillis?: number;
+    /** Cancels the call, which then throws the signal's reason. */
+    signal?: AbortSignal;
 }
 
 function* chunks<T>(values: Iterable<T>, size: number): Generator<T[]> {
@@ -141,6 +163,26 @@ export class Table<T = Item> {
         );
     }
 
+    /** The index can be searched once `waitIndex` returns. */
+    async createVectorIndex(index: VectorIndex): Promise<void> {
+        const request = { tableName: this.name, vectorIndex: vectorIndexMessage(index) };
+        await this.#nodes.call("Tables", tables.createIndex, request, "write");
+    }
+
+    /** Waits until an index or a vector index can be read. */
+    async waitIndex(indexName: string, { timeoutMillis = Infinity, signal }: WaitOptions = {}): Promise<void> {
+        const request = { tableName: this.name };
+        await this.#nodes.repeat(async () => {
+            const { table } = await this.#nodes.call("Tables", tables.describeTable, request, "read", { signal });
+            const indexes = table ? [...table.indexes, ...table.vectorIndexes] : [];
+            const found = indexes.find((known) => known.index?.indexName === indexName);
+            if (!found) throw new NotFound(`table ${this.name} has no index ${indexName}`);
+            if (found.status === IndexStatus.INDEX_STATUS_ACTIVE) return undefined;
+            return new Unavailable(`index ${indexName} of table ${this.name} is still being created`);
+        }, timeoutMillis);
+    }
+
+    /** Deletes a global index or a vector index. */
     async deleteIndex(indexName: string): Promise<void> {
         await this.#nodes.call("Tables", tables.deleteIndex, { tableName: this.name, indexName }, "write");
     }
@@ -241,6 +283,25 @@ export class Table<T = Item> {
     /** One page of `scan`, and a cursor for the next. */
     async scanPage(options: Omit<ScanOptions, "after" | "pageSize"> & PageRequest = {}): Promise<Page<T>> {
         return onePage(options.cursor, this.#scanning({ ...options, pageSize: options.limit }));
+    }
+
+    /** The items of a vector index that are nearest to a vector, nearest first. It is eventually consistent. */
+    async searchVectors(
+        indexName: string,
+        vector: readonly number[] | Float32Array | Float64Array,
+        { topK = DEFAULT_TOP_K, condition, values, names, projection, signal }: SearchOptions = {},
+    ): Promise<SearchResult<T>[]> {
+        const request = {
+            tableName: this.name,
+            indexName,
+            searchVector: Array.from(vector),
+            topK: unsigned("topK", topK),
+            ...expressions({ values, names }),
+            searchConditionExpression: condition,
+            projectionExpression: projection,
+        };
+        const { searchResults } = await this.#nodes.call("Items", items.searchVectors, request, "read", { signal });
+        return searchResults.map(({ item, score }) => ({ item: (item ? decode(item) : {}) as T, score }));
     }
 
     /** Writes any number of different items. It is no transaction: Unknown says that some may be written. */

@@ -75,7 +75,7 @@ function decodeNumber(text: string): number | bigint | Decimal {
     return Number.isSafeInteger(number) ? number : BigInt((number < 0 ? "-" : "") + digits.padEnd(exponent + 1, "0"));
 }
 
-export function encodeValue(value: Value): AttributeValue {
+export function encodeValue(value: Value | Float32Array | Float64Array): AttributeValue {
     if (typeof value === "string") {
         if (/\p{Surrogate}/u.test(value)) throw new TypeError("a string has half of a surrogate pair");
         return { s: value };
@@ -88,6 +88,7 @@ export function encodeValue(value: Value): AttributeValue {
     if (value === null) return { null: true };
     if (value instanceof Uint8Array) return { b: value };
     if (Array.isArray(value)) return { l: { elements: value.map(encodeValue) } };
+    if (value instanceof Float32Array || value instanceof Float64Array) return encodeValue(Array.from(value));
     if (value instanceof Set) {
         const members = [...value].map(encodeValue);
         const [s, n, b] = [
