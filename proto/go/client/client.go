@@ -69,14 +69,20 @@ type NewTable struct {
 	Partitions    int           // 0: the node's default
 	Retention     time.Duration // 0: 24 hours
 	RecordWriters bool          // whether its changes name their writer
+	VectorIndexes []VectorIndex
 }
 
 // CreateTable returns when the table can be used.
 func (c *Client) CreateTable(ctx context.Context, name string, new NewTable) (*Table, error) {
+	var e encoder
+	vectorIndexes := each(new.VectorIndexes, e.vectorIndex)
+	if e.err != nil {
+		return nil, e.err
+	}
 	request := &v1.CreateTableRequest{
 		TableName: name, KeySchema: &v1.KeySchema{PartitionKey: keyAttribute(new.Key), SortKey: keyAttribute(new.Sort)},
 		Indexes: each(new.Indexes, Index.message), Partitions: uint32(new.Partitions), RetentionMs: uint64(new.Retention.Milliseconds()),
-		RecordWriters: new.RecordWriters,
+		RecordWriters: new.RecordWriters, VectorIndexes: vectorIndexes,
 	}
 	if new.Stream != "" {
 		request.Stream = new.Stream.message()
@@ -86,9 +92,12 @@ func (c *Client) CreateTable(ctx context.Context, name string, new NewTable) (*T
 		return nil, err
 	}
 	table := c.Table(name)
-	// An older node ignores the field.
+	// An older node ignores these fields.
 	if new.RecordWriters && !created.Table.GetRecordWriters() {
 		return table, &Error{Kind: ErrUnknown, Message: "table " + name + " is created, but records no writers: that needs Watertable 0.5 or later"}
+	}
+	if len(created.Table.GetVectorIndexes()) < len(vectorIndexes) {
+		return table, &Error{Kind: ErrUnknown, Message: "table " + name + " is created, but without its vector indexes: they need Watertable 0.5 or later"}
 	}
 	return table, table.awaitActive(ctx)
 }

@@ -14,7 +14,7 @@ var (
 	// ErrUnknown says that the write may have happened, or may still happen.
 	ErrUnknown = errors.New("the write may have happened")
 
-	// ErrNotFound says that there is no such table, stream or consumer.
+	// ErrNotFound says that there is no such table, index, stream or consumer.
 	ErrNotFound = fmt.Errorf("%w: not found", ErrRejected)
 	// ErrConditionFailed says that the item does not meet the condition of a write.
 	ErrConditionFailed = fmt.Errorf("%w: the condition has failed", ErrRejected)

@@ -2,7 +2,10 @@ package client
 
 import (
 	"context"
+	"fmt"
+	"math"
 	"strings"
+	"time"
 
 	v1 "watertable/v1"
 )
@@ -50,7 +53,7 @@ type Index struct {
 }
 
 func (i Index) message() *v1.Index {
-	index := &v1.Index{IndexName: i.Name, NonKeyAttributes: i.Include}
+	index := &v1.Index{IndexName: i.Name, ProjectionType: projectionType(i.Include), NonKeyAttributes: i.Include}
 	if i.Key != "" {
 		index.PartitionKey = append(index.PartitionKey, keyAttribute(i.Key))
 	}
@@ -60,12 +63,17 @@ func (i Index) message() *v1.Index {
 	if i.Local {
 		index.Kind = v1.IndexKind_INDEX_KIND_LOCAL
 	}
-	if len(i.Include) > 0 {
-		index.ProjectionType = v1.ProjectionType_PROJECTION_TYPE_INCLUDE
-	} else if i.Include != nil {
-		index.ProjectionType = v1.ProjectionType_PROJECTION_TYPE_KEYS_ONLY
-	}
 	return index
+}
+
+func projectionType(include []string) v1.ProjectionType {
+	switch {
+	case include == nil:
+		return v1.ProjectionType_PROJECTION_TYPE_ALL
+	case len(include) == 0:
+		return v1.ProjectionType_PROJECTION_TYPE_KEYS_ONLY
+	}
+	return v1.ProjectionType_PROJECTION_TYPE_INCLUDE
 }
 
 // Table is a table.
@@ -81,22 +89,29 @@ type TableInfo struct {
 	StreamArn, TimeToLive   string
 	Indexes                 []string
 	Partitions              int
-	RecordWriters           bool // whether its changes name their writer
+	RecordWriters           bool              // whether its changes name their writer
+	VectorIndexes           []VectorIndexInfo // in the order of their creation. They are not in Indexes
+}
+
+func (t *Table) description(ctx context.Context) (*v1.TableDescription, error) {
+	answer := &v1.DescribeTableResponse{}
+	err := t.nodes.call(ctx, "Tables/DescribeTable", &v1.DescribeTableRequest{TableName: t.name}, answer, read, nil)
+	return answer.Table, err
 }
 
 // Describe describes the table.
 func (t *Table) Describe(ctx context.Context) (TableInfo, error) {
-	answer := &v1.DescribeTableResponse{}
-	if err := t.nodes.call(ctx, "Tables/DescribeTable", &v1.DescribeTableRequest{TableName: t.name}, answer, read, nil); err != nil {
+	table, err := t.description(ctx)
+	if err != nil {
 		return TableInfo{}, err
 	}
-	table := answer.Table
 	info := TableInfo{
 		Name: table.GetTableName(), Status: strings.TrimPrefix(table.GetStatus().String(), "TABLE_STATUS_"),
 		Key: keyText(table.GetKeySchema().GetPartitionKey()), Sort: keyText(table.GetKeySchema().GetSortKey()),
 		StreamArn: table.GetLatestStreamArn(), TimeToLive: table.GetTimeToLive().GetAttributeName(), Partitions: len(table.GetPartitions()),
 		Indexes:       each(table.GetIndexes(), func(it *v1.IndexDescription) string { return it.GetIndex().GetIndexName() }),
 		RecordWriters: table.GetRecordWriters(),
+		VectorIndexes: each(table.GetVectorIndexes(), vectorIndexInfo),
 	}
 	if table.GetStream().GetEnabled() {
 		info.Stream = View(strings.TrimPrefix(table.Stream.ViewType.String(), "STREAM_VIEW_TYPE_"))
@@ -145,7 +160,44 @@ func (t *Table) CreateIndex(ctx context.Context, index Index) error {
 	return t.nodes.call(ctx, "Tables/CreateIndex", request, &v1.CreateIndexResponse{}, write, nil)
 }
 
-// DeleteIndex deletes a global index.
+// WaitIndex waits until an index or a vector index can be read. The time grows with the table, so only the context limits it.
+// When that ends, the error is ErrUnavailable.
+func (t *Table) WaitIndex(ctx context.Context, name string) error {
+	never := time.Now().Add(math.MaxInt64)
+	for attempt := 1; ; attempt++ {
+		table, err := t.description(ctx)
+		if err != nil {
+			return err
+		}
+		status, exists := indexStatus(table, name)
+		if !exists {
+			return &Error{Kind: ErrNotFound, Message: fmt.Sprintf("table %s has no index %s", t.name, name)}
+		}
+		if status == v1.IndexStatus_INDEX_STATUS_ACTIVE {
+			return nil
+		}
+		if !t.nodes.pause(ctx, attempt, never) {
+			message := fmt.Sprintf("index %s of table %s is still being created", name, t.name)
+			return &Error{Kind: ErrUnavailable, Message: message, cause: ctx.Err()}
+		}
+	}
+}
+
+func indexStatus(table *v1.TableDescription, name string) (status v1.IndexStatus, exists bool) {
+	for _, known := range table.GetIndexes() {
+		if known.GetIndex().GetIndexName() == name {
+			return known.Status, true
+		}
+	}
+	for _, known := range table.GetVectorIndexes() {
+		if known.GetIndex().GetIndexName() == name {
+			return known.Status, true
+		}
+	}
+	return v1.IndexStatus_INDEX_STATUS_UNSPECIFIED, false
+}
+
+// DeleteIndex deletes a global index or a vector index.
 func (t *Table) DeleteIndex(ctx context.Context, name string) error {
 	request := &v1.DeleteIndexRequest{TableName: t.name, IndexName: name}
 	return t.nodes.call(ctx, "Tables/DeleteIndex", request, &v1.DeleteIndexResponse{}, write, nil)
