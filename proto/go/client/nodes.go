@@ -244,6 +244,10 @@ func (n *nodes) call(ctx context.Context, method string, request, response any, 
 	if how != write && attemptMax < limit {
 		limit = attemptMax
 	}
+	// A search that is cut short starts over. The other half of the time is left for another node.
+	if how == longRead && limit < n.options.Timeout/2 {
+		limit = n.options.Timeout / 2
+	}
 	if how == writeOnce {
 		ctx = withTraceHeader(ctx)
 	}
@@ -263,7 +267,7 @@ func (n *nodes) call(ctx context.Context, method string, request, response any, 
 		if failed == nil {
 			return nil
 		}
-		isInDoubt = isInDoubt || how != read && failed.mayHaveHappened()
+		isInDoubt = isInDoubt || (how == write || how == writeOnce) && failed.mayHaveHappened()
 		if to != nil && !failed.isRejection() && !failed.isBusy() {
 			n.locked(func() { delete(n.routes, to.table) })
 		}

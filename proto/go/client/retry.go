@@ -16,6 +16,8 @@ type intent int
 
 const (
 	read intent = iota
+	// A read whose time grows with the table.
+	longRead
 	write
 	// A write that counts once, however often it is sent with one idempotency key.
 	writeOnce

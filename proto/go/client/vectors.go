@@ -131,7 +131,7 @@ func (t *Table) SearchVectors(ctx context.Context, index string, vector []float3
 		return nil, e.err
 	}
 	answer := &v1.SearchVectorsResponse{}
-	if err := t.nodes.call(ctx, "Items/SearchVectors", request, answer, read, nil); err != nil {
+	if err := t.nodes.call(ctx, "Items/SearchVectors", request, answer, longRead, nil); err != nil {
 		return nil, err
 	}
 	return each(answer.SearchResults, func(result *v1.SearchResult) SearchResult {

@@ -152,6 +152,16 @@ class Nodes:
         await self.transport.sleep(seconds)
         return True
 
+    def _attempt_seconds(self, intent: Intent) -> float:
+        # A write that is cut short would become unknown.
+        if intent is Intent.WRITE:
+            return self.timeout
+        seconds = min(_ATTEMPT_SECONDS, self.timeout)
+        # A search that is cut short starts over. The other half of the time is left for another node.
+        if intent is Intent.SEARCH:
+            return max(seconds, self.timeout / 2)
+        return seconds
+
     async def _attempt(
         self, address: str, method: str, request: bytes, seconds: float, more: Sequence[tuple[str, str]] = ()
     ) -> bytes | Failure:
@@ -196,12 +206,10 @@ class Nodes:
         for attempt in itertools.count(1):
             address = await self._leader(*item) if item and attempt == 1 else await self.choose()
             once = [("idempotency-key", key), ("attempt", str(attempt))] if intent is Intent.WRITE_ONCE else []
-            # A write that is cut short would become unknown.
-            seconds = self.timeout if intent is Intent.WRITE else min(_ATTEMPT_SECONDS, self.timeout)
-            answer = await self._attempt(address, method, data, seconds, [*once, *trace])
+            answer = await self._attempt(address, method, data, self._attempt_seconds(intent), [*once, *trace])
             if isinstance(answer, bytes):
                 return response.FromString(answer)
-            is_in_doubt |= intent is not Intent.READ and answer.may_have_happened
+            is_in_doubt |= intent in (Intent.WRITE, Intent.WRITE_ONCE) and answer.may_have_happened
             if item and not answer.is_rejection and not answer.is_busy:
                 self._routes.pop(item[0], None)
             if answer.is_busy and answer.is_rejection and not is_in_doubt:

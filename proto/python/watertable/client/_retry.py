@@ -32,6 +32,8 @@ _VERDICTS = {"ConditionalCheckFailedException", "ValidationException"}
 
 class Intent(enum.Enum):
     READ = enum.auto()
+    # A read whose time grows with the table.
+    SEARCH = enum.auto()
     WRITE = enum.auto()
     # A write that counts once, however often it is sent with one idempotency key.
     WRITE_ONCE = enum.auto()

@@ -349,7 +349,7 @@ class Table:
             projection_expression=projection,
             **placeholders(values, names),
         )
-        answer = await self._nodes.call("Items/SearchVectors", request, items.SearchVectorsResponse, Intent.READ)
+        answer = await self._nodes.call("Items/SearchVectors", request, items.SearchVectorsResponse, Intent.SEARCH)
         return [SearchResult(decode(result.item), result.score) for result in answer.search_results]
 
     async def batch_write(

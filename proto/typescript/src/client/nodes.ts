@@ -245,6 +245,15 @@ export class Nodes {
         }
     }
 
+    #attemptMillis(intent: Intent): number {
+        // A write that is cut short would become unknown.
+        if (intent === "write") return this.timeoutMillis;
+        const millis = Math.min(ATTEMPT_MILLIS, this.timeoutMillis);
+        // A search that is cut short starts over. The other half of the time is left for another node.
+        if (intent === "search") return Math.max(millis, this.timeoutMillis / 2);
+        return millis;
+    }
+
     #attempt(
         address: string,
         path: string,
@@ -315,8 +324,7 @@ export class Nodes {
         const path = `/watertable.v1.${service}/${method.name}`;
         const bytes = serialize(method.requestType, request);
         const deadline = performance.now() + this.timeoutMillis;
-        // A write that is cut short would become unknown.
-        const millis = intent === "write" ? this.timeoutMillis : Math.min(ATTEMPT_MILLIS, this.timeoutMillis);
+        const millis = this.#attemptMillis(intent);
         const trace = traceMetadata(traceparent);
         let key = intent === "once" ? randomUUID() : "";
         let isInDoubt = false;
@@ -331,7 +339,7 @@ export class Nodes {
                 : [];
             const answer = await this.#attempt(address, path, bytes, millis, [...once, ...trace], signal);
             if (!(answer instanceof Failure)) return method.responseType.decode(answer);
-            isInDoubt ||= intent !== "read" && answer.mayHaveHappened;
+            isInDoubt ||= (intent === "write" || intent === "once") && answer.mayHaveHappened;
             if (signal?.aborted) throw abortError(signal, isInDoubt);
             if (item && !answer.isRejection && !answer.isBusy) this.#routes.delete(item[0]);
             const isConflict = answer.isBusy && answer.isRejection && !isInDoubt;

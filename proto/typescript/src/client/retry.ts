@@ -5,8 +5,11 @@ import { type StatusObject, status } from "@grpc/grpc-js";
 
 import { ConditionFailed, Gap, NotFound, Rejected, Unavailable, Unknown, type WatertableError } from "./errors.js";
 
-/** "once": a write that counts once, however often it is sent with one idempotency key. */
-export type Intent = "read" | "write" | "once";
+/**
+ * "search": a read whose time grows with the table.
+ * "once": a write that counts once, however often it is sent with one idempotency key.
+ */
+export type Intent = "read" | "search" | "write" | "once";
 
 const REJECTIONS = [
     status.ALREADY_EXISTS,

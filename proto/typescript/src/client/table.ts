@@ -300,7 +300,7 @@ export class Table<T = Item> {
             searchConditionExpression: condition,
             projectionExpression: projection,
         };
-        const { searchResults } = await this.#nodes.call("Items", items.searchVectors, request, "read", { signal });
+        const { searchResults } = await this.#nodes.call("Items", items.searchVectors, request, "search", { signal });
         return searchResults.map(({ item, score }) => ({ item: (item ? decode(item) : {}) as T, score }));
     }
 
