@@ -57,6 +57,13 @@ type call struct {
 
 	Traceparent   string
 	RecordWriters bool `json:"record_writers"`
+
+	Index, Projection string
+	Names             map[string]string
+	Vector            []float32
+	TopK              int                  `json:"top_k"`
+	VectorIndex       client.VectorIndex   `json:"vector_index"`
+	VectorIndexes     []client.VectorIndex `json:"vector_indexes"`
 }
 
 func each[T, U any](values []T, convert func(T) U) []U {
@@ -364,6 +371,28 @@ func page(found client.Page, err error) (any, error) {
 	return map[string]any{"items": each(found.Items, shown), "cursor": found.Cursor}, err
 }
 
+// shownVectorIndex is described in test_vectors.py.
+func shownVectorIndex(info client.VectorIndexInfo) map[string]any {
+	index := info.Index
+	var key any
+	if index.Key != "" {
+		key = index.Key
+	}
+	return map[string]any{
+		"name": index.Name, "attribute": index.Attribute, "dimensions": index.Dimensions, "distance": index.Distance,
+		"key": key, "filters": index.Filters, "include": index.Include, "status": info.Status,
+	}
+}
+
+func search(ctx context.Context, table *client.Table, c call) (any, error) {
+	values := natives(c.Values).(client.Item)
+	options := client.Search{TopK: c.TopK, Condition: c.Condition, Values: values, Names: c.Names, Projection: c.Projection}
+	results, err := table.SearchVectors(ctx, c.Index, c.Vector, options)
+	return each(results, func(result client.SearchResult) map[string]any {
+		return map[string]any{"item": shown(result.Item), "score": result.Score}
+	}), err
+}
+
 func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 	var key item
 	var keyText string
@@ -373,7 +402,7 @@ func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 	switch c.Call {
 	case "create":
 		stream := map[bool]client.View{true: client.NewImage}[c.Stream]
-		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions, RecordWriters: c.RecordWriters})
+		_, err := db.CreateTable(ctx, c.Table, client.NewTable{Key: keyText, Sort: c.Sort, Stream: stream, Partitions: c.Partitions, RecordWriters: c.RecordWriters, VectorIndexes: c.VectorIndexes})
 		return nil, err
 	case "page":
 		if c.Expression == "" {
@@ -402,6 +431,21 @@ func answer(ctx context.Context, db *client.Client, c call) (any, error) {
 		return info.RecordWriters, err
 	case "writers":
 		return writers(ctx, table, c.Count)
+	case "create_vector_index":
+		return nil, table.CreateVectorIndex(ctx, c.VectorIndex)
+	case "wait_index":
+		wait, cancel := context.WithTimeout(ctx, time.Duration(c.Millis)*time.Millisecond)
+		defer cancel()
+		return nil, table.WaitIndex(wait, c.Index)
+	case "delete_index":
+		return nil, table.DeleteIndex(ctx, c.Index)
+	case "vector_indexes":
+		info, err := table.Describe(ctx)
+		return each(info.VectorIndexes, shownVectorIndex), err
+	case "put_vector":
+		return nil, table.Put(ctx, client.Item{"id": c.Name, "taste": c.Vector})
+	case "search":
+		return search(ctx, table, c)
 	case "put":
 		return nil, table.Put(ctx, natives(c.Item), with)
 	case "get":

@@ -152,6 +152,22 @@ async function page(table, { expression, values, page_size: limit, cursor }) {
     return { items: found.items.map(shown), cursor: found.cursor ?? "" };
 }
 
+/** See test_vectors.py. Null stands for the default. */
+const vectorIndex = (definition) => mapValues(definition, (value) => value ?? undefined);
+
+async function vectorIndexes(table) {
+    const info = await table.describe();
+    return info.vectorIndexes.map(({ index, status }) => ({ ...mapValues(index, (value) => value ?? null), status }));
+}
+
+async function search(table, { index, vector, top_k: topK, condition, values, names, projection }) {
+    // Both kinds of array get their share of the tests.
+    const query = topK === undefined ? Float32Array.from(vector) : vector;
+    const options = { topK, condition, values: natives(values), names, projection };
+    const results = await table.searchVectors(index, query, options);
+    return results.map(({ item, score }) => ({ item: shown(item), score }));
+}
+
 const [accessKey, ca, addresses, seconds] = process.argv.slice(2);
 const client = new Client(addresses, { accessKey, ca: ca && readFileSync(ca), timeoutMillis: seconds * 1000 });
 
@@ -160,8 +176,11 @@ async function answer(call) {
     const table = client.table(name);
     const options = { condition: call.condition, values: natives(call.values), traceparent };
     const calls = {
-        create: async () =>
-            void (await client.createTable(name, { ...call, recordWriters, stream: call.stream && "NEW_IMAGE" })),
+        create: async () => {
+            const stream = call.stream && "NEW_IMAGE";
+            const vectorIndexes = call.vector_indexes?.map(vectorIndex);
+            await client.createTable(name, { ...call, recordWriters, stream, vectorIndexes });
+        },
         page: () => page(table, call),
         process: () => processAll(table, call),
         own_loop: () => ownLoop(table, call),
@@ -173,6 +192,12 @@ async function answer(call) {
         set_record_writers: () => table.setRecordWriters(recordWriters),
         records_writers: () => table.describe().then((info) => info.recordWriters),
         writers: () => writers(table, call.count),
+        create_vector_index: () => table.createVectorIndex(vectorIndex(call.vector_index)),
+        wait_index: () => table.waitIndex(call.index, { timeoutMillis: call.millis }),
+        delete_index: () => table.deleteIndex(call.index),
+        vector_indexes: () => vectorIndexes(table),
+        put_vector: () => table.put({ id: call.name, taste: Float32Array.from(call.vector) }),
+        search: () => search(table, call),
         put: () => table.put(natives(call.item), options),
         get: () => table.get(natives(key)).then(shown),
         update: () => table.update(natives(key), expression, options).then(shown),

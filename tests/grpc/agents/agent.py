@@ -1,7 +1,9 @@
 """The agent of Python's clients; see conftest.py. Its first argument is `blocking` or `asyncio`."""
 
+import array
 import asyncio
 import base64
+import dataclasses
 import datetime
 import inspect
 import json
@@ -187,6 +189,18 @@ async def own_loop(table, call):
     return {"batches": batches, "timeouts": timeouts}
 
 
+def vector_index(definition):
+    """See test_vectors.py. Null stands for the default."""
+    return api.VectorIndex(**{name: value for name, value in definition.items() if value is not None})
+
+
+async def search(table, call):
+    options = {name: call[name] for name in ("top_k", "condition", "names", "projection") if name in call}
+    values = natives(call.get("values"))
+    results = await done(table.search_vectors(call["index"], call["vector"], values=values, **options))
+    return [{"item": shown(result.item), "score": result.score} for result in results]
+
+
 async def answer(client, call):
     name, key, keys = (
         call.get("table"),
@@ -206,6 +220,7 @@ async def answer(client, call):
                     stream=stream,
                     partitions=call["partitions"],
                     record_writers=call.get("record_writers", False),
+                    vector_indexes=list(map(vector_index, call.get("vector_indexes", []))),
                 )
             )
         case "list":
@@ -223,6 +238,19 @@ async def answer(client, call):
             return (await done(table.describe())).record_writers
         case "writers":
             return await writers(table, call["count"])
+        case "create_vector_index":
+            await done(table.create_vector_index(vector_index(call["vector_index"])))
+        case "wait_index":
+            await done(table.wait_index(call["index"], timeout=call["millis"] / 1000))
+        case "delete_index":
+            await done(table.delete_index(call["index"]))
+        case "vector_indexes":
+            info = await done(table.describe())
+            return [dataclasses.asdict(known.index) | {"status": known.status} for known in info.vector_indexes]
+        case "put_vector":
+            await done(table.put({"id": call["name"], "taste": array.array("f", call["vector"])}))
+        case "search":
+            return await search(table, call)
         case "put":
             await done(table.put(natives(call["item"]), **options, **trace))
         case "get":
