@@ -104,9 +104,9 @@ pub use nearest::{Nearest, Neighbor, NeighborPage, VectorSearch, search_page};
 pub use observer::{CommittedEntry, Observer};
 pub use overlay::Overlay;
 pub use range::{
-    KeyRange, LOCAL_INDEXES_MAX, Space, StartKeyError, all_ranges, check_start, index_range, item_key,
-    part_of, query_range, range_after, range_of, segment_of_hash, segment_range, stored_in, stored_key,
-    table_and_hash, table_range, vector_range,
+    KeyRange, LOCAL_INDEXES_MAX, Space, StartKeyError, all_ranges, check_start, index_range, is_vector_key,
+    item_key, part_of, query_range, range_after, range_of, segment_of_hash, segment_range, stored_in,
+    stored_key, table_and_hash, table_range, vector_range,
 };
 pub use read::{Fetch, Page, PageLimits, ProjectedItem, Select, find, get, page};
 pub use readers::{Checkpoint, Checkpoints, ReaderId, lane_of};

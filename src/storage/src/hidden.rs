@@ -63,6 +63,11 @@ struct Ranges {
 }
 
 impl Hidden {
+    /// Whether one is a clone of the other, and neither has been changed since.
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn holes(&self) -> &Holes {
         &self.0.holes
     }

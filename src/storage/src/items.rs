@@ -46,6 +46,9 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// open, but close it soon: on sled it may expire ([`Error::ViewExpired`]), on fjall it holds back compaction.
     fn view(&self) -> Result<Arc<dyn ItemsView>, Error>;
 
+    /// Like [`view`](Self::view), for a search. Ranges of vectors that are read repeatedly are kept in a cache of their own.
+    fn vector_view(&self) -> Result<Arc<dyn ItemsView>, Error>;
+
     /// Begins to replace all items in `ranges` and the state of `group`. Until
     /// [`import_finish`](Self::import_finish) the group has no state and its ranges read as empty, live and in views
     /// opened meanwhile; views opened before keep what they saw. Deletes the old items, so it may take a while. Calling

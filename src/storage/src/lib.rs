@@ -28,7 +28,7 @@
 //! `items` is the interface. `store` implements it once, on `disk`, which every engine gives: `fjall` and `redb` (with
 //! `rounds` and `recent` before them), `sled`, and `memory` (for tests and for nodes without a disk). `simulated` puts
 //! `rounds`, without its thread, above tables in memory that have faults. `keys` defines the layout of keys, `open` that of the directory. `catalog` is the control
-//! plane's small store. `contract` and `store_test` test that all engines behave the same.
+//! plane's small store. `store::vector_cache` keeps what vector searches read. `contract` and `store_test` test that all engines behave the same.
 //!
 //! What an engine needs beyond its library is in its folder. That of `fjall` keeps its work from holding up clients:
 //! `merger` runs merges, `levels` reads tables without fjall's lock, `writeback` writes new tables to the disk in small steps

@@ -181,6 +181,7 @@ fn open_engine(
         let has_replaced_files = successors::has_replaced(engine, &path).map_err(io("open"))?;
         let successors = Directories::new(engine, &path, Box::new(move |directory| settings.open(directory)));
         let mut store = Store::open(disk, Some(Box::new(move || condemn(engine, &path))), damage.clone())?;
+        store = store.with_vector_cache(cache_bytes);
         // sled cannot read on behind a damaged page.
         if engine != Engine::Sled {
             store = store.with_successors(Box::new(successors), has_replaced_files);

@@ -10,6 +10,10 @@ mod probe;
 mod readable;
 mod repair;
 mod salvage;
+mod vector_cache;
+mod vector_view;
+#[cfg(test)]
+mod vector_view_test;
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -20,10 +24,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use watertable_core::{
     model::id::GroupId,
-    partition::{Batch, Span, View, Visit},
+    partition::{Batch, Span, View, Visit, is_vector_key},
 };
 
-use self::{claims::Claims, salvage::Salvage};
+use self::{claims::Claims, salvage::Salvage, vector_cache::VectorCache, vector_view::VectorView};
 use super::{
     Error, Items, ItemsView, Reclaimed, Repair, Trouble,
     batch::Writes,
@@ -86,6 +90,7 @@ pub(super) struct Store {
     /// How many removals are deleting items. Their space is reclaimed when all have finished.
     removals: AtomicUsize,
     finishing: Claims,
+    vectors: Arc<VectorCache>,
 }
 
 impl Store {
@@ -111,7 +116,13 @@ impl Store {
             garbage,
             removals: AtomicUsize::default(),
             finishing: Claims::default(),
+            vectors: Arc::default(),
         })
+    }
+
+    /// Lets searches keep up to so many bytes of vectors in memory.
+    pub(crate) fn with_vector_cache(self, bytes_max: u64) -> Self {
+        Self { vectors: VectorCache::new(bytes_max).into(), ..self }
     }
 
     /// Lets the store be salvaged. `has_replaced_files`: whether an earlier process has left such files.
@@ -176,7 +187,11 @@ impl Store {
 
     /// The engine and the hidden ranges as of one moment.
     fn as_of_now(&self) -> StoreView {
-        let hidden = self.shown();
+        self.view_with(&self.shown())
+    }
+
+    /// The caller must hold the lock on the hidden ranges.
+    fn view_with(&self, hidden: &Hidden) -> StoreView {
         StoreView { disk: self.disk.view(), damage: self.damage.of_present_files(), hidden: hidden.clone() }
     }
 
@@ -325,13 +340,20 @@ impl View for Store {
 impl Items for Store {
     fn commit_many(&self, batches: Vec<Batch>) -> Result<(), Error> {
         let mut writes = Writes::new();
+        let mut vector_keys = Vec::new();
         for batch in batches {
             if self.shown().of(batch.group).is_some() {
                 return Err(Error::Importing { group: batch.group });
             }
             writes.insert(keys::state(batch.group), Some(batch.state));
-            writes.extend(batch.writes.into_iter().map(|(key, value)| (keys::item(&key), value)));
+            for (key, value) in batch.writes {
+                writes.insert(keys::item(&key), value);
+                if is_vector_key(&key) {
+                    vector_keys.push(key);
+                }
+            }
         }
+        let _under_way = (!vector_keys.is_empty()).then(|| self.vectors.begin_commit(&vector_keys));
         self.damage.over(self.disk.write(writes))
     }
 
@@ -366,6 +388,12 @@ impl Items for Store {
 
     fn view(&self) -> Result<Arc<dyn ItemsView>, Error> {
         Ok(Arc::new(self.as_of_now()))
+    }
+
+    fn vector_view(&self) -> Result<Arc<dyn ItemsView>, Error> {
+        let hidden = self.shown();
+        let opened = self.vectors.begin_view(&hidden);
+        Ok(Arc::new(VectorView { store: self.view_with(&hidden), cache: self.vectors.clone(), opened }))
     }
 
     fn import_begin(&self, group: GroupId, ranges: &[Span]) -> Result<(), Error> {

@@ -94,6 +94,11 @@ pub fn table_and_hash(stored_key: &[u8]) -> Option<(TableId, u64)> {
     Some((TableId(table), u64::from_be_bytes(*rest.first_chunk()?)))
 }
 
+/// Whether a stored key lies in the space of a vector index.
+pub fn is_vector_key(stored_key: &[u8]) -> bool {
+    stored_key.first().is_some_and(|space| vector::SPACES.contains(space))
+}
+
 /// The item key in a stored key.
 pub fn item_key(stored_key: &[u8]) -> &[u8] {
     stored_key.get(8..).unwrap_or_default()
