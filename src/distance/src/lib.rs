@@ -14,7 +14,8 @@ const LANES: usize = 32;
 /// The dot product of two packed vectors of the same length.
 pub fn dot_product(left: &[u8], right: &[u8]) -> f64 {
     let sum = dot_product_32(left, right);
-    if sum.is_finite() { sum.into() } else { sum_64(left, right, |left, right| left * right) }
+    // Products can be too large or too small for 32 bits.
+    if sum.is_normal() { sum.into() } else { sum_64(left, right, |left, right| left * right) }
 }
 
 /// The Euclidean distance between two packed vectors of the same length.
@@ -95,6 +96,7 @@ mod tests {
         let huge = pack([f32::MAX, f32::MAX]);
         assert_eq!(dot_product(&huge, &pack([f32::MAX, -f32::MAX])), 0.0);
         assert_eq!(euclidean(&huge, &pack([f32::MAX, -f32::MAX])), 2.0 * f64::from(f32::MAX));
+        assert_eq!(dot_product(&pack([1e-30]), &pack([1e-30])), f64::from(1e-30_f32).powi(2));
         assert_eq!(euclidean(&pack([1e-30]), &pack([0.0])), f64::from(1e-30_f32));
     }
 }

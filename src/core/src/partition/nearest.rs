@@ -22,6 +22,8 @@ use crate::{
 const RESULT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Reading an entry takes about as long as comparing so many more bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 1024;
+/// A comparison in a condition takes about as long as comparing so many bytes of vectors.
+const COMPARISON_BYTES: usize = 256;
 
 /// What a search looks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +159,8 @@ pub fn search_page<V: View + ?Sized>(
 ) -> Result<NeighborPage, Error<V::Error>> {
     let mut nearest = Nearest::new(search.count);
     let mut page = NeighborPage::default();
+    let overhead_bytes =
+        ENTRY_OVERHEAD_BYTES + COMPARISON_BYTES * search.filter.as_ref().map_or(0, comparisons);
     let mut work_bytes = 0;
     let mut corrupt = None;
     let read = view.range(borrowed(from), borrowed(to), false, &mut |key, stored| {
@@ -171,7 +175,7 @@ pub fn search_page<V: View + ?Sized>(
             }
         }
         page.bytes += stored.len() as u64;
-        work_bytes += stored.len() + ENTRY_OVERHEAD_BYTES;
+        work_bytes += stored.len() + overhead_bytes;
         if work_bytes < bytes_max {
             return ControlFlow::Continue(());
         }
@@ -183,6 +187,16 @@ pub fn search_page<V: View + ?Sized>(
     page.neighbors = nearest.neighbors;
     fetch_items(view, search, &mut page.neighbors)?;
     Ok(page)
+}
+
+/// About how many comparisons a condition makes at most.
+fn comparisons(condition: &Condition) -> usize {
+    match condition {
+        Condition::And(parts) | Condition::Or(parts) => parts.iter().map(comparisons).sum(),
+        Condition::Not(part) => comparisons(part),
+        Condition::In(_, candidates) => candidates.len(),
+        _ => 1,
+    }
 }
 
 fn borrowed(bound: &Bound<Bytes>) -> Bound<&[u8]> {

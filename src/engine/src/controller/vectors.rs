@@ -14,18 +14,30 @@ const TICK: Duration = Duration::from_secs(1);
 const STEPS_AT_ONCE: usize = 4;
 /// How long a partition without a quorum can hold up the others.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// After so many rounds in a row in which no step succeeds, the log gets a warning.
+const FAILED_ROUNDS_MAX: u32 = 30;
 
 /// Runs until the node stops.
 pub(super) async fn run(node: Node) {
+    let mut failed_rounds = 0;
     loop {
         let catalog = node.catalog();
         let has_work = |replica: &Replica| needs_step(replica) || due_report(&catalog, replica).is_some();
         let busy = node.replicas_where(|replica| replica.serves_items() && has_work(replica));
         let steps: Vec<_> = busy.into_iter().map(|replica| advance(&node, replica)).collect();
-        let outcomes: Vec<bool> = stream::iter(steps).buffer_unordered(STEPS_AT_ONCE).collect().await;
-        if !outcomes.contains(&true) {
-            tokio::time::sleep(TICK).await;
+        let outcomes: Vec<Result<(), Error>> =
+            stream::iter(steps).buffer_unordered(STEPS_AT_ONCE).collect().await;
+        if outcomes.iter().any(Result::is_ok) {
+            failed_rounds = 0;
+            continue;
         }
+        if let Some(Err(error)) = outcomes.first() {
+            failed_rounds += 1;
+            if failed_rounds % FAILED_ROUNDS_MAX == 0 {
+                tracing::warn!(%error, "a vector index is not being filled or cleared; retrying");
+            }
+        }
+        tokio::time::sleep(TICK).await;
     }
 }
 
@@ -46,8 +58,8 @@ fn due_report(catalog: &Catalog, replica: &Replica) -> Option<VectorCommand> {
     Some(VectorCommand::Filled { table: replica.table, revision: filled.index.revision, partition })
 }
 
-/// Sends a report, or takes a step. Returns whether that has succeeded.
-async fn advance(node: &Node, replica: Arc<Replica>) -> bool {
+/// Sends a report, or takes a step.
+async fn advance(node: &Node, replica: Arc<Replica>) -> Result<(), Error> {
     let work = async {
         match due_report(&node.catalog(), &replica) {
             Some(report) => node.command(report.into()).await.map(drop),
@@ -58,5 +70,5 @@ async fn advance(node: &Node, replica: Arc<Replica>) -> bool {
     if let Err(error) = &result {
         tracing::debug!(%error, group = replica.group.id().0, "could not go on with a vector index; retrying");
     }
-    result.is_ok()
+    result
 }

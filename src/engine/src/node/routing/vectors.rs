@@ -21,10 +21,10 @@ use super::{
 };
 use crate::node::{Error, Node, replica::handle::Replica};
 
-/// How many pages of one search are read at once.
+/// How many pages of one search are read at once, at most.
 const PAGES_AT_ONCE: usize = 8;
 /// About how many bytes of entries a page reads. From the cache, that takes a few milliseconds.
-const PAGE_BYTES: usize = 32 * 1024 * 1024;
+const PAGE_BYTES: usize = 16 * 1024 * 1024;
 
 /// Searches the first entries in a range of one partition. Since format 17.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub(crate) struct SearchPage {
 impl SearchPage {
     fn read(&self, items: &dyn Items, group: GroupId) -> Result<NeighborPage, Error> {
         let unreadable = |error| Error::unreadable_items(watertable_core::partition::Error::View(error));
-        let view = items.view().map_err(unreadable)?;
+        let view = items.vector_view().map_err(unreadable)?;
         // The state is taken from the same view, so that a page never sees a part of an index.
         let state = read_partition_state(&*view, group)
             .map_err(|error| Error::unavailable(format!("the replica cannot read its state: {error}")))?;
@@ -84,8 +84,9 @@ pub(crate) async fn search(
     let mut reading = FuturesUnordered::new();
     let mut nearest = Nearest::new(search.count);
     let mut bytes = 0;
+    let mut pages_at_once = PAGES_AT_ONCE;
     loop {
-        while reading.len() < PAGES_AT_ONCE
+        while reading.len() < pages_at_once
             && let Some(range) = unread.pop_front()
         {
             let request = SearchPage { search: search.clone(), range, distance_max: nearest.distance_max() };
@@ -99,6 +100,11 @@ pub(crate) async fn search(
                 unread.extend(page.last_key.map(|last_key| (Bound::Excluded(last_key), range.1)));
             }
             Err(Error::Moved) => unread.extend(parts_after_split(node, &range)?),
+            // The page may have waited only for the other pages of this search. It is refused for good once it waits alone.
+            Err(Error::Overloaded) if !reading.is_empty() => {
+                pages_at_once = pages_at_once.min(reading.len());
+                unread.push_back(range);
+            }
             Err(error) => return Err(error),
         }
     }
