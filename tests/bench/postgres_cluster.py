@@ -1,4 +1,4 @@
-"""A PostgreSQL primary with two standbys on loopback, for `postgres`. This module needs only the standard library."""
+"""PostgreSQL on loopback, with two standbys or alone. This module needs only the standard library."""
 
 import contextlib
 import os
@@ -14,10 +14,10 @@ from harness.nodes import Failure, reserve_port, until
 from measuring import scratch_folder
 
 STANDBYS = ("standby1", "standby2")
-SETTINGS = f"""
+QUORUM = f"synchronous_standby_names = 'ANY 1 ({', '.join(STANDBYS)})'"
+SETTINGS = """
 listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
-synchronous_standby_names = 'ANY 1 ({", ".join(STANDBYS)})'
 wal_level = logical
 wal_sync_method = fdatasync
 max_connections = 200
@@ -56,12 +56,14 @@ class PostgresCluster:
             os.chown(folder, nobody.pw_uid, nobody.pw_gid)
             self.process_options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
 
-    def start(self, cache_mib: int) -> None:
+    def start_primary(self, cache_mib: int, further_settings: str = "") -> None:
         self.run("initdb", "-D", "primary", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync")
         with (self.folder / "primary" / "postgresql.conf").open("a") as file:
-            file.write(f"{SETTINGS}shared_buffers = {cache_mib}MB\n")
+            file.write(f"{SETTINGS}shared_buffers = {cache_mib}MB\n{further_settings}\n")
         self.serve("primary", self.port)
         until("the primary answers", self.is_ready)
+
+    def start_standbys(self) -> None:
         for name in STANDBYS:
             source = f"--dbname={self.address} application_name={name}"
             replication = ("--write-recovery-conf", "--create-slot", f"--slot={name}")
@@ -121,5 +123,14 @@ class PostgresCluster:
 def started_postgres(cache_mib: int, variables: dict[str, str]) -> Iterator[PostgresCluster]:
     """A new cluster. `variables` are added to the servers' environment."""
     with scratch_folder() as folder, contextlib.closing(PostgresCluster(folder, variables)) as cluster:
-        cluster.start(cache_mib)
+        cluster.start_primary(cache_mib, QUORUM)
+        cluster.start_standbys()
         yield cluster
+
+
+@contextlib.contextmanager
+def started_single_postgres(cache_mib: int) -> Iterator[PostgresCluster]:
+    """A new server without standbys."""
+    with scratch_folder() as folder, contextlib.closing(PostgresCluster(folder, {})) as server:
+        server.start_primary(cache_mib)
+        yield server
