@@ -51,7 +51,7 @@ impl Client {
             let name = &table.name;
             let message =
                 format!("table {name} was created without its vector indexes: the node is too old for them");
-            return Err(Error::local(Kind::Rejected, message));
+            return Err(Error::local(Kind::Unknown, message));
         }
         Ok(created)
     }

@@ -102,6 +102,8 @@ pub(super) fn of_update(
 pub(super) fn kept(table: &Definition, requested: List<VectorIndex>) -> Result<Vec<NewVectorIndex>, Error> {
     let attributes = table.vector_indexes.iter().flat_map(|index| index.schema.search_attributes());
     let defined: Definitions = attributes.map(|key| (key.name.to_string(), key.kind)).collect_tree();
+    let mut unkept: Vec<_> =
+        table.vector_indexes.iter().map(|index| with_sorted_filters(&index.schema)).collect();
     let like_recorded = |requested: VectorIndexSpec| {
         let unknown = invalid(format!(
             "Invalid Request: Index {} does not match a vector index that existed in the source table and cannot be created \
@@ -110,10 +112,20 @@ pub(super) fn kept(table: &Definition, requested: List<VectorIndex>) -> Result<V
         ));
         requested.check_defined(&defined).map_err(|_| unknown.clone())?;
         let index = requested.check(&table.key_schema, &defined)?;
-        let is_recorded = table.vector_indexes.iter().any(|recorded| recorded.schema == index.schema);
-        is_recorded.then_some(index).ok_or(unknown)
+        // Each index of the backup can be kept once.
+        let wanted = with_sorted_filters(&index.schema);
+        let position = unkept.iter().position(|recorded| *recorded == wanted).ok_or(unknown)?;
+        unkept.swap_remove(position);
+        Ok(index)
     };
     specs(Some(requested)).into_iter().map(like_recorded).collect()
+}
+
+/// The order of the filters has no meaning.
+fn with_sorted_filters(schema: &VectorSchema) -> VectorSchema {
+    let mut sorted = schema.clone();
+    sorted.filters.sort_by(|left, right| left.name.cmp(&right.name));
+    sorted
 }
 
 /// Writes the definition of an index.

@@ -70,8 +70,16 @@ impl VectorIndexSpec {
 
     /// Checks an index that is to be added to a table.
     pub fn check_added(self, table: &Table, mut defined: Definitions) -> Result<NewVectorIndex, Error> {
-        // An attribute that is already used keeps its type, whatever the request says.
-        defined.extend(table.key_attributes().map(|key| (key.name.to_string(), key.kind)));
+        for key in table.key_attributes() {
+            let requested = defined.insert(key.name.to_string(), key.kind);
+            let is_searched = self.search_names().any(|name| name == key.name.as_str());
+            if is_searched && requested.is_some_and(|kind| kind != key.kind) {
+                let name = &key.name;
+                return Err(invalid_parameter(&format!(
+                    "The table already uses the attribute {name} with another type"
+                )));
+            }
+        }
         self.check(&table.key_schema, &defined)
     }
 
