@@ -69,6 +69,9 @@ pub(crate) struct ShardProgress {
     /// Like `read_ms`, but never an estimate.
     #[serde(default)]
     pub proved_ms: u64,
+    /// When a page of it or of an ancestor was last read. A follower that is behind reads long after `read_ms`.
+    #[serde(default)]
+    pub asked_ms: u64,
     /// When it was last listed as open. The records of its children are later.
     #[serde(default)]
     pub open_ms: u64,

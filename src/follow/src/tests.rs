@@ -179,6 +179,34 @@ fn a_trimmed_record_that_was_applied_is_no_gap() {
 }
 
 #[test]
+fn a_follower_that_was_behind_goes_on_after_a_short_pause() {
+    for does_roll_over in [false, true] {
+        let mut story = Story::new(false);
+        story.world.kill(story.follower);
+        story.world.model.write(1, Some(1), false, 0);
+        if does_roll_over {
+            // The empty pages before this write keep the follower from reaching the shard's end.
+            story.world.model.write(1, Some(3), false, 20);
+            story.world.model.roll(1, &[0]);
+        }
+        story.world.model.now_ms += RETENTION_MS * 3 / 4;
+        story.restart();
+        while story.world.model.copy[&1] != 1 {
+            story.world.step();
+        }
+        story.world.kill(story.follower);
+
+        story.world.model.now_ms += RETENTION_MS / 2;
+        story.world.model.write(1, Some(2), false, 0);
+        story.restart();
+        story.world.run(60_000);
+        assert_eq!((story.status(), story.world.model.copy[&1]), (Status::CaughtUp, 2), "{does_roll_over}");
+        assert!(story.world.report().may_have_gap, "nothing proves that no other record was trimmed");
+        story.assert_promoted(Proof::Compared);
+    }
+}
+
+#[test]
 fn a_record_that_is_trimmed_behind_empty_pages_keeps_an_ended_stream_from_being_a_proof() {
     let mut story = Story::new(false);
     story.world.model.write(1, Some(1), false, 100_000);

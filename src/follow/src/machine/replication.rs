@@ -312,7 +312,7 @@ impl Replication {
             }
             Err(Failure::IteratorExpired) => self.shard(id).on_iterator_expired(),
             Err(Failure::Trimmed) => result = self.shard(id).on_trimmed(context, now),
-            Err(Failure::Gone) => result = Err(Gap),
+            Err(Failure::Gone) => result = self.shard(id).on_gone(context, now),
             response => return Err(unexpected(response)),
         }
         if let Err(Gap) = result {
@@ -350,6 +350,7 @@ impl Replication {
                 read_ms: since_ms,
                 applied_ms: since_ms,
                 proved_ms: since_ms,
+                asked_ms: above.map_or(0, |parent| parent.progress.asked_ms),
                 is_whole: true,
                 ..ShardProgress::default()
             };

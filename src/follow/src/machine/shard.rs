@@ -122,7 +122,8 @@ impl Shard {
 
     /// Takes over what holds for the end of its parent.
     pub(super) fn inherit(&mut self, parent: &ShardProgress) {
-        let ShardProgress { read_ms, proved_ms, is_whole, after, .. } = &mut self.progress;
+        let ShardProgress { read_ms, proved_ms, asked_ms, is_whole, after, .. } = &mut self.progress;
+        *asked_ms = (*asked_ms).max(parent.asked_ms);
         *proved_ms = (*proved_ms).max(parent.proved_ms).max(parent.open_ms.saturating_sub(MARGIN_MS));
         *is_whole &= parent.is_whole;
         if after.is_none() {
@@ -211,12 +212,28 @@ impl Shard {
         if context.is_exact { Err(Gap) } else { self.check_horizon(context, now) }
     }
 
-    /// A source does not say whether its trim horizon has passed records that were never read. The times do.
+    /// The source no longer knows the shard. If the shard is old enough to be trimmed, all its records may have been read.
+    pub(super) fn on_gone(&mut self, context: Context, now: Now) -> Result<(), Gap> {
+        let horizon_ms = now.source_ms.saturating_sub(context.retention_ms);
+        if !self.is_closed || self.progress.proved_ms > horizon_ms {
+            return Err(Gap);
+        }
+        self.check_horizon(context, now)?;
+        self.progress.is_whole = false;
+        let mut progress = ShardProgress { is_read: true, ..self.progress.clone() };
+        self.push_step(&mut progress, Batch::default(), false, None);
+        Ok(())
+    }
+
+    /// A source does not say whether its trim horizon has passed records that were never read.
+    ///
+    /// The times can prove that it has not. Otherwise a gap is possible, and the follower goes on without its proof. Only a pause that
+    /// is longer than the retention counts as a gap.
     fn check_horizon(&mut self, context: Context, now: Now) -> Result<(), Gap> {
         let horizon_ms = now.source_ms.saturating_sub(context.retention_ms);
-        let ShardProgress { read_ms, proved_ms, .. } = self.progress;
+        let ShardProgress { read_ms, proved_ms, asked_ms, .. } = self.progress;
         self.progress.is_whole &= proved_ms >= horizon_ms + MARGIN_MS.min(context.retention_ms / 8);
-        if read_ms.max(proved_ms) < horizon_ms { Err(Gap) } else { Ok(()) }
+        if read_ms.max(proved_ms).max(asked_ms) < horizon_ms { Err(Gap) } else { Ok(()) }
     }
 
     pub(super) fn on_page(&mut self, page: Page, context: Context, sent: Now, now: Now) -> Result<(), Gap> {
@@ -230,6 +247,7 @@ impl Shard {
         self.is_confirming = is_at_end.is_some();
         let mut progress = self.progress.clone();
         progress.applied_ms = self.applied_ms();
+        progress.asked_ms = sent.source_ms;
         let batch = self.cut_batches(records, &mut progress, is_direct, context);
         match is_at_end {
             // It may have ended long ago, and its children begin there.
