@@ -54,7 +54,7 @@ structures! {
         #[serde(flatten, skip_serializing)] others: BTreeMap<String, Value>,
     }
     /// An attribute of a key, and whether it is the partition key.
-    KeyElement { attribute_name: String, key_type: String, }
+    KeyElement { attribute_name: String, key_type: String, #[serde(flatten, skip_serializing)] others: Others, }
     /// The type of a key attribute.
     AttributeDefinition { attribute_name: String, attribute_type: String, }
     /// The capacities of a table or a global index.
@@ -73,6 +73,7 @@ structures! {
     StreamSpecification {
         stream_enabled: bool,
         #[serde(skip_serializing_if = "Option::is_none")] stream_view_type: Option<String>,
+        #[serde(flatten, skip_serializing)] others: Others,
     }
     /// A global or a local index.
     Index {
@@ -93,16 +94,27 @@ structures! {
         #[serde(flatten, skip_serializing)] others: BTreeMap<String, Value>,
     }
     /// The attribute that holds a vector.
-    VectorAttribute { attribute_name: String, }
+    VectorAttribute { attribute_name: String, #[serde(flatten, skip_serializing)] others: Others, }
     /// An attribute on which a vector search can have a condition.
-    SearchElement { attribute_name: String, search_schema_element_type: String, }
+    SearchElement { attribute_name: String, search_schema_element_type: String, #[serde(flatten, skip_serializing)] others: Others, }
     /// The attributes that an index holds.
     Projection {
         projection_type: String,
         #[serde(skip_serializing_if = "BTreeSet::is_empty")] non_key_attributes: BTreeSet<String>,
+        #[serde(flatten, skip_serializing)] others: Others,
     }
     /// A tag.
     Tag { key: String, value: String, }
+}
+
+/// The unknown members of a part of a definition. They are never sent, so they take no part in comparing two definitions.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct Others(BTreeMap<String, Value>);
+
+impl PartialEq for Others {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// A capacity for reads and one for writes, by the names of their members. A description has further members.
@@ -118,6 +130,11 @@ impl Units {
             present.map_or(*units != -1, |present| present != units)
         };
         self.0.iter().any(differs)
+    }
+
+    /// The number in a member, if there is one.
+    pub fn get(&self, member: &str) -> Option<u64> {
+        self.0.get(member)?.as_u64()
     }
 }
 
@@ -244,7 +261,8 @@ impl Definition {
         self.key_schema.iter().map(|key| key.attribute_name.clone()).collect()
     }
 
-    fn type_of(&self, name: &str) -> Option<&str> {
+    /// The type of an attribute of a key or a search schema.
+    pub fn type_of(&self, name: &str) -> Option<&str> {
         let defined = self.attribute_definitions.iter().find(|defined| defined.attribute_name == name)?;
         Some(&defined.attribute_type)
     }
@@ -309,7 +327,28 @@ impl Definition {
     /// The members of the table and of its indexes that this version does not know, in words.
     pub fn unknown_members(&self) -> Vec<String> {
         let mut unknown = unknown_among(&self.others);
-        for (index, members) in self.other_index_members() {
+        for key in &self.key_schema {
+            unknown.extend(
+                unknown_among(&key.others.0).into_iter().map(|member| format!("{member} of the key")),
+            );
+        }
+        if let Some(stream) = &self.stream_specification {
+            unknown.extend(
+                unknown_among(&stream.others.0).into_iter().map(|member| format!("{member} of the stream")),
+            );
+        }
+        let mut of_parts = Vec::new();
+        for index in self.indexes() {
+            let parts = index.key_schema.iter().map(|key| &key.others).chain([&index.projection.others]);
+            of_parts.extend(parts.map(|others| (&index.index_name, &others.0)));
+        }
+        for index in &self.vector_indexes {
+            let of_schema = index.search_schema.iter().map(|element| &element.others);
+            let parts =
+                [&index.projection.others, &index.vector_attribute.others].into_iter().chain(of_schema);
+            of_parts.extend(parts.map(|others| (&index.index_name, &others.0)));
+        }
+        for (index, members) in self.other_index_members().chain(of_parts) {
             unknown.extend(
                 unknown_among(members).into_iter().map(|member| format!("{member} of index {index}")),
             );
@@ -346,7 +385,7 @@ mod tests {
     #[test]
     fn a_description_keeps_the_names_of_unknown_members_and_sends_none_of_them() {
         let index = json!({
-            "IndexName": "by-n", "KeySchema": [], "Projection": { "ProjectionType": "ALL" }, "IndexStatus": "CREATING",
+            "IndexName": "by-n", "KeySchema": [], "Projection": { "ProjectionType": "ALL", "Depth": 2 }, "IndexStatus": "CREATING",
             "ItemCount": 7, "Sharding": { "Factor": 1.5 },
         });
         let text = json!({
@@ -359,7 +398,7 @@ mod tests {
         assert_eq!((described.item_count, described.are_indexes_built()), (3, false));
         assert_eq!(
             described.definition.unknown_members(),
-            ["Replicas (eu-west-1)", "Sharding of index by-n"]
+            ["Replicas (eu-west-1)", "Sharding of index by-n", "Depth of index by-n"]
         );
         let request = json!({
             "KeySchema": [], "AttributeDefinitions": [], "BillingMode": "PAY_PER_REQUEST",

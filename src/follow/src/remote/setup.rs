@@ -145,7 +145,15 @@ impl Destination {
         let tag = Tag { key: FOLLOWER_TAG.to_owned(), value: progress.name.to_owned() };
         let definition = Definition { tags: vec![tag], ..definitions::of_copy(&source.definition) };
         let copy = self.copy();
-        let arn = copy.create(&definition).await?.arn;
+        let arn = match copy.create(&definition).await {
+            Ok(created) => created.arn,
+            Err(fault) if fault.is("ValidationException") => {
+                let advice =
+                    "Create it empty, with the source's key and the indexes that you need, and follow again";
+                return Err(self.refusal(&format!("cannot be made like its source: {fault}. {advice}")));
+            }
+            Err(fault) => return Err(fault.into()),
+        };
         copy.tag(&arn, FOLLOWER_TAG, progress.name).await?;
         // Somebody may have written to it until now. So may a follower that has begun meanwhile.
         if !copy.is_empty(&source.definition.key_names()).await? && self.origin().await?.is_none() {
