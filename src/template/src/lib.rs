@@ -9,6 +9,7 @@ mod document;
 mod evaluate;
 mod json;
 mod loops;
+mod members;
 mod tables;
 mod triggers;
 mod unknown;

@@ -2,7 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::{Fault, Wanted, document::Node, evaluate::Scope, typed, unknown};
+use crate::{
+    Fault, Wanted,
+    document::Node,
+    evaluate::Scope,
+    members::{self, OF_INDEX, OF_VECTOR_INDEX},
+    typed, unknown,
+};
 
 /// Properties that `CreateTable` takes as they are.
 const SAME: [&str; 10] = [
@@ -17,10 +23,6 @@ const SAME: [&str; 10] = [
     "TableClass",
     "DeletionProtectionEnabled",
 ];
-const OF_INDEX: [&str; 6] =
-    ["IndexName", "KeySchema", "Projection", "ProvisionedThroughput", "OnDemandThroughput", "WarmThroughput"];
-const OF_VECTOR_INDEX: [&str; 6] =
-    ["IndexName", "VectorAttribute", "Dimensions", "DistanceFunction", "SearchSchema", "Projection"];
 /// Properties that have another form in the API.
 const CONVERTED: [&str; 7] = [
     "TableName",
@@ -35,6 +37,20 @@ const CONVERTED: [&str; 7] = [
 /// What the first replica of a global table gives to the table.
 const OF_REPLICA: [&str; 4] =
     ["Tags", "TableClass", "DeletionProtectionEnabled", "PointInTimeRecoverySpecification"];
+
+/// Properties of AWS that are left out, and are known to define no index.
+const WITHOUT_EFFECT: [&str; 10] = [
+    "ContributorInsightsSpecification",
+    "GlobalTableWitnesses",
+    "ImportSourceSpecification",
+    "KinesisStreamSpecification",
+    "MultiRegionConsistency",
+    "ReadOnDemandThroughputSettings",
+    "ReadProvisionedThroughputSettings",
+    "ResourcePolicy",
+    "WriteOnDemandThroughputSettings",
+    "WriteProvisionedThroughputSettings",
+];
 
 /// A table that a template asks for.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +69,8 @@ pub struct Table {
     pub recovery: Option<Value>,
     /// The lines of its properties.
     pub lines: Vec<(String, usize)>,
+    /// The names that are left out although they may be meant to define an index, each with its line.
+    pub unknown: Vec<(String, usize)>,
 }
 
 impl Table {
@@ -99,6 +117,28 @@ impl Table {
         }
     }
 
+    /// An index of an unknown kind is left out, and `CreateTable` refuses the definitions of its attributes without it.
+    fn drop_unused_attributes(&mut self) {
+        let elements = |list: &Value| list.as_array().cloned().unwrap_or_default();
+        let mut keys = elements(&self.create["KeySchema"]);
+        for property in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes", "VectorIndexes"] {
+            for index in elements(&self.create[property]) {
+                keys.extend(elements(&index["KeySchema"]));
+                keys.extend(elements(&index["SearchSchema"]));
+            }
+        }
+        if let Some(Value::Array(definitions)) = self.create.get_mut("AttributeDefinitions") {
+            definitions
+                .retain(|defined| keys.iter().any(|key| key["AttributeName"] == defined["AttributeName"]));
+        }
+    }
+
+    fn note_unknown(&mut self, name: &str, line: usize) {
+        if !WITHOUT_EFFECT.contains(&name) {
+            self.unknown.push((name.to_owned(), line));
+        }
+    }
+
     /// Takes a property that is known.
     fn set(&mut self, name: &str, value: Value) {
         match name {
@@ -113,13 +153,6 @@ impl Table {
                 self.create[name] = json!({ "Enabled": true, "SSEType": value["SSEType"], "KMSMasterKeyId": value["KMSMasterKeyId"] });
             }
             "SSESpecification" => self.create[name] = json!({ "Enabled": false }),
-            "GlobalSecondaryIndexes" => {
-                let known = |index: &Value| {
-                    OF_INDEX.iter().filter_map(|it| Some((*it, index.get(it)?.clone()))).collect::<Value>()
-                };
-                self.create[name] =
-                    value.as_array().map_or(value.clone(), |indexes| indexes.iter().map(known).collect());
-            }
             "Tags" => {
                 let of_map = |tags: &Map<String, Value>| {
                     tags.iter().map(|(key, value)| json!({ "Key": key, "Value": value })).collect()
@@ -163,9 +196,17 @@ pub(crate) fn read(
         let known = SAME.iter().chain(&CONVERTED).chain(is_global.then_some(&"Replicas"));
         if !known.clone().any(|name| name == property) {
             wanted.warnings.push(unknown::leave_out(id, kind, property, node, known)?);
+            table.note_unknown(property, node.line);
             continue;
         }
-        let value = typed(property, evaluate(scope, id, property, node, wanted)?);
+        for member in members::left_out(scope, id, property, node)? {
+            if property.ends_with("Indexes") {
+                table.note_unknown(&member.name, member.warning.line);
+            }
+            wanted.warnings.push(member.warning);
+        }
+        let mut value = typed(property, evaluate(scope, property, node, wanted)?);
+        members::remove_unknown(property, &mut value);
         table.lines.push((property.clone(), node.line));
         if is_global && property == "Replicas" {
             if value.get(1).is_some() {
@@ -184,35 +225,16 @@ pub(crate) fn read(
         table.create["BillingMode"] = "PAY_PER_REQUEST".into(); // otherwise it would scale automatically
     }
     table.drop_zero_throughput();
+    if !table.unknown.is_empty() {
+        table.drop_unused_attributes();
+    }
     wanted.tables.push(Table { id: id.to_owned(), ..table });
     Ok(())
 }
 
 /// As much of a property as has an effect here.
-fn evaluate(
-    scope: &Scope<'_>,
-    id: &str,
-    property: &str,
-    node: &Node,
-    wanted: &mut Wanted,
-) -> Result<Value, Fault> {
+fn evaluate(scope: &Scope<'_>, property: &str, node: &Node, wanted: &mut Wanted) -> Result<Value, Fault> {
     let list = scope.branch(node)?.elements();
-    let (parts, known): (&[Node], &[&str]) = match property {
-        "StreamSpecification" => (std::slice::from_ref(node), &["StreamViewType"]),
-        "SSESpecification" => (std::slice::from_ref(node), &["SSEEnabled", "SSEType", "KMSMasterKeyId"]),
-        "GlobalSecondaryIndexes" => (list, &OF_INDEX),
-        "VectorIndexes" => (list, &OF_VECTOR_INDEX),
-        "Replicas" => (&list[..list.len().min(1)], &[&OF_REPLICA[..], &["Region"]].concat()),
-        _ => (&[], &[]),
-    };
-    for part in parts {
-        for (name, member) in scope.branch(part)?.members() {
-            let is_function = name == "Ref" || name.starts_with("Fn::");
-            if !is_function && !known.contains(&name.as_str()) {
-                wanted.warnings.push(member.fault(format!("{id}: {name} in {property} is left out")));
-            }
-        }
-    }
     let mut unless_unknown = |value: Result<Value, Fault>, what: &str| {
         value.unwrap_or_else(|fault| {
             wanted

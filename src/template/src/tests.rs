@@ -354,7 +354,7 @@ fn a_quoted_text_may_go_on_at_any_indentation() {
         "!Join ['', ['one [\n   it''s\n two']]",
     ] {
         let text = format!(
-            "Resources:\n  T:\n    Type: AWS::DynamoDB::Table\n    Properties:\n      TableName: {quoted}\n      TableClass: c\n"
+            "Description: of the\n  '90s\nResources:\n  T:\n    Type: AWS::DynamoDB::Table\n    Properties:\n      TableName: {quoted}\n      TableClass: c\n"
         );
         let wanted = read_with(&text, &[]).unwrap_or_else(|fault| panic!("{text}: {fault:?}"));
         assert_eq!(
@@ -362,4 +362,37 @@ fn a_quoted_text_may_go_on_at_any_indentation() {
             ("one [ it's two", &"c".into())
         );
     }
+}
+
+#[test]
+fn unknown_members_are_named_and_removed_at_every_depth() {
+    let text = "
+Resources:
+  Notes:
+    Type: AWS::DynamoDB::Table
+    Properties:
+      LocalSecondaryIndexes: [{IndexName: abc, Projection: {ProjectionType: ALL, Depth: 2}}]
+      OnDemandThroughput: {MaxReadRequestUnits: 5, Burst: 7}
+";
+    let wanted = read_with(text, &[]).unwrap();
+    assert!(warns(&wanted, "Depth in Projection is left out"));
+    assert!(warns(&wanted, "Burst in OnDemandThroughput is left out"));
+    assert_eq!(wanted.tables[0].create["OnDemandThroughput"], json!({ "MaxReadRequestUnits": 5 }));
+    let misspelt = read_with(&text.replace("ProjectionType", "ProjectionTypes"), &[]).unwrap_err();
+    assert_eq!(misspelt.message, "Notes: Projection has no property ProjectionTypes, but ProjectionType");
+}
+
+#[test]
+fn the_attributes_of_an_unknown_kind_of_index_are_left_out_with_it() {
+    let text = "
+Resources:
+  Notes:
+    Type: AWS::DynamoDB::Table
+    Properties:
+      KeySchema: [{AttributeName: id, KeyType: HASH}]
+      AttributeDefinitions: [{AttributeName: id, AttributeType: S}, {AttributeName: words, AttributeType: S}]
+      TextIndexes: [{IndexName: abc, Attribute: words}]
+";
+    let create = &read_with(text, &[]).unwrap().tables[0].create;
+    assert_eq!(create["AttributeDefinitions"], json!([{ "AttributeName": "id", "AttributeType": "S" }]));
 }

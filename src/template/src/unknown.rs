@@ -11,8 +11,20 @@ pub(crate) fn leave_out(
     kind: &str,
     property: &str,
     node: &Node,
-    mut known: impl Iterator<Item: AsRef<str>>,
+    known: impl Iterator<Item: AsRef<str>>,
 ) -> Result<Fault, Fault> {
+    check_spelling(id, kind, property, node, known)?;
+    Ok(node.fault(format!("{id}: {property} is left out")))
+}
+
+/// Errors: an unknown property resembles one of those that are `known`.
+pub(crate) fn check_spelling(
+    id: &str,
+    kind: &str,
+    property: &str,
+    node: &Node,
+    mut known: impl Iterator<Item: AsRef<str>>,
+) -> Result<(), Fault> {
     let folded = property.to_lowercase();
     let similar =
         known.find(|name| strsim::osa_distance(&folded, &name.as_ref().to_lowercase()) <= EDITS_MAX);
@@ -20,6 +32,6 @@ pub(crate) fn leave_out(
         Some(name) => {
             Err(node.fault(format!("{id}: {kind} has no property {property}, but {}", name.as_ref())))
         }
-        None => Ok(node.fault(format!("{id}: {property} is left out"))),
+        None => Ok(()),
     }
 }

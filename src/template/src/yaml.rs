@@ -72,7 +72,8 @@ fn indent_continuations(text: &str) -> String {
                 value
             };
             column = if entry.contains(": ") { indent + content.len() - entry.len() } else { indent };
-            is_in_block = value.starts_with(['|', '>']);
+            let is_plain = entry.contains(": ") && value.starts_with(char::is_alphanumeric);
+            is_in_block = is_plain || value.starts_with(['|', '>']);
             if value.starts_with(OPENING) {
                 open = open.after(value);
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use watertable_core::catalog::FOLLOWER_TAG;
 use watertable_follow::EXPIRY_TAG;
-use watertable_sdk::table::{Capacities, Definition, Description, Index, Units};
+use watertable_sdk::table::{Capacities, Definition, Description, Index, ON_DEMAND, Units};
 use watertable_template::{Fault, Table};
 
 use super::{Action, Options, Step};
@@ -65,6 +65,7 @@ pub(super) fn plan<'a>(
     };
     if found.is_some() {
         planner.check_keys()?;
+        planner.check_kept_indexes()?;
         // A change of the billing mode needs the throughput of each index that exists at that moment.
         planner.delete_indexes()?;
         planner.change_billing();
@@ -224,6 +225,43 @@ impl<'a, 'b> Planner<'a, 'b> {
         ))
     }
 
+    /// Errors: the table keeps an index that the template lacks, and the node would refuse the template's indexes beside it.
+    fn check_kept_indexes(&self) -> Result<(), Fault> {
+        let (wanted, present) = (self.wanted, self.present());
+        let is_kept = |name: &str| !wanted.has_index_named(name) && !self.has_made_index(name);
+        let has_other_type =
+            |name: &&String| wanted.type_of(name).is_some_and(|kind| Some(kind) != present.type_of(name));
+        let conflict = |index: &str, attribute: &str, what: &str| {
+            let message = format!(
+                "index {index} has the attribute {attribute} with {what}, and this template has not made that index. --adopt deletes it"
+            );
+            Err(self.fault("AttributeDefinitions", &message))
+        };
+        for kept in present.global_secondary_indexes.iter().filter(|index| is_kept(&index.index_name)) {
+            if let Some(attribute) = kept.attribute_names().find(has_other_type) {
+                return conflict(&kept.index_name, attribute, "another type");
+            }
+        }
+        for kept in present.vector_indexes.iter().filter(|index| is_kept(&index.index_name)) {
+            if let Some(attribute) = kept.attribute_names().find(has_other_type) {
+                return conflict(&kept.index_name, attribute, "another type");
+            }
+            if wanted.billing() != ON_DEMAND {
+                let name = &kept.index_name;
+                let message = format!(
+                    "index {name} needs the billing mode {ON_DEMAND}, and this template has not made that index. --adopt deletes it"
+                );
+                return Err(self.fault("BillingMode", &message));
+            }
+            let mut beside =
+                wanted.vector_indexes.iter().filter(|index| index.vector_attribute == kept.vector_attribute);
+            if beside.any(|index| index.dimensions != kept.dimensions) {
+                return conflict(&kept.index_name, &kept.vector_attribute.attribute_name, "other dimensions");
+            }
+        }
+        Ok(())
+    }
+
     fn delete_indexes(&mut self) -> Result<(), Fault> {
         let (wanted, present) = (self.wanted, self.present());
         for index in &present.global_secondary_indexes {
@@ -242,6 +280,14 @@ impl<'a, 'b> Planner<'a, 'b> {
     /// `property`: lists this kind of index in a template. `member`: changes this kind of index in a request.
     fn delete_index(&mut self, name: &str, property: &str, member: &str) -> Result<(), Fault> {
         if self.has_made_index(name) {
+            if let Some((unknown, line)) = self.table.unknown.first() {
+                let message = format!(
+                    "{}: index {name} would be deleted, but the unknown property {unknown} may be meant to define it. \
+                     Correct or remove the property, or delete the index with `table index delete`",
+                    self.table.id
+                );
+                return Err(Fault { line: *line, message });
+            }
             let request = json!({ member: [{ "Delete": { "IndexName": name } }] });
             self.push(&format!("delete index {name} of"), "UpdateTable", request);
             return Ok(());
