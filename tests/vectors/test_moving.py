@@ -1,11 +1,11 @@
-"""`follow` and `apply` carry vector indexes."""
+"""`follow`, `apply` and `load` carry vector indexes."""
 
 import json
 
 import pytest
 from harness.follower import Follower
 from harness.served import KEY, STREAM, Served, new_name
-from reference import FUNCTIONS, active_indexes, check_table, index_of, item_of, random_vectors
+from reference import DIMENSIONS, FUNCTIONS, active_indexes, check_table, index_of, item_of, random_vectors
 
 VECTORS = random_vectors(seed=1, count=40)
 ITEMS = [item_of(key, vector) for key, vector in VECTORS.items()]
@@ -99,3 +99,16 @@ def test_a_template_creates_adds_and_deletes_vector_indexes(nodes, tmp_path):
     check_table(node, table, "EUCLIDEAN", VECTORS)
     apply(INDEXES["EUCLIDEAN"])
     check_table(node, table, "EUCLIDEAN", VECTORS)
+
+
+def test_load_creates_a_vector_index_and_reads_its_column_as_lists(nodes, tmp_path):
+    node = nodes[0]
+    table = new_name()
+    file = tmp_path / "vectors.csv"
+    rows = [f'{key},"{vector.tolist()}"' for key, vector in VECTORS.items()]
+    file.write_text("\n".join(["id,embedding", *rows]))
+    node.run("load", table, file, "--key", "id:S", "--vector-index", f"COSINE=embedding:{DIMENSIONS}")
+    check_table(node, table, "COSINE", VECTORS)
+
+    file.write_text('id,embedding\nshort,"[1, 2]"')
+    assert f"a list of {DIMENSIONS} numbers" in node.attempt("load", table, file, "--dry-run").stderr

@@ -11,7 +11,7 @@ use futures::future::LocalBoxFuture;
 use indicatif::ProgressBar;
 use rejects::Rejects;
 use summary::Summary;
-use watertable_client::{Client, Index, IndexKind, NewTable};
+use watertable_client::{Client, Index, IndexKind, NewTable, VectorIndex};
 use watertable_core::model::{KeyAttribute, KeySchema, TableName};
 use watertable_import::{
     self as import, Column, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source,
@@ -115,13 +115,13 @@ async fn load(global: &Global, arguments: Arguments) -> Result<(), Error> {
     if let Some(path) = arguments.skip_bad.as_ref().filter(|path| path.is_file()) {
         return Err(Error::Invalid(format!("{} exists: --skip-bad needs a new file", path.display())));
     }
-    let (table, exists) = find_table(&client, &arguments).await?;
+    let Found { table, vector_indexes, exists } = find_table(&client, &arguments).await?;
     let template = match source.bytes() {
         0 => "{spinner} {bytes}  {msg}",
         _ => "{bar:24} {percent} % read  {eta} left  {msg}",
     };
     let bar = progress(global.output, source.bytes(), template);
-    let mut chunks = reading::start(source, arguments.options(table.as_ref()), bar.clone())?;
+    let mut chunks = reading::start(source, arguments.options(table.as_ref(), &vector_indexes), bar.clone())?;
     let mut load = Load {
         summary: Summary::new(arguments.table.clone(), arguments.dry_run),
         rejects: Rejects::new(arguments.skip_bad.clone(), arguments.dry_run, bar.clone()),
@@ -148,9 +148,11 @@ async fn load(global: &Global, arguments: Arguments) -> Result<(), Error> {
 }
 
 impl Arguments {
-    fn options(&self, table: Option<&NewTable>) -> Options {
+    fn options(&self, table: Option<&NewTable>, vector_indexes: &[VectorIndex]) -> Options {
         let indexes = table.iter().flat_map(|table| &table.indexes);
         let index_keys = indexes.flat_map(|index| index.partition.iter().chain(&index.sort));
+        let search_keys =
+            vector_indexes.iter().flat_map(|index| index.partition.iter().chain(&index.filters));
         let Spreadsheet {
             types,
             names,
@@ -164,7 +166,11 @@ impl Arguments {
             lone_keys,
         } = &self.spreadsheet;
         Options {
-            index_keys: index_keys.map(|key| (key.name.to_string(), key.kind)).collect(),
+            index_keys: index_keys.chain(search_keys).map(|key| (key.name.to_string(), key.kind)).collect(),
+            vectors: vector_indexes
+                .iter()
+                .map(|index| (index.attribute.to_string(), index.dimensions))
+                .collect(),
             is_typed: self.dynamodb_json,
             encoding: self.encoding,
             types: types.iter().cloned().collect(),
@@ -182,8 +188,15 @@ impl Arguments {
     }
 }
 
-/// The table as it is or will be, unless only the file can tell; and whether it exists.
-async fn find_table(client: &Client, arguments: &Arguments) -> Result<(Option<NewTable>, bool), Error> {
+/// The table as it is or will be.
+struct Found {
+    /// Absent if only the file can tell.
+    table: Option<NewTable>,
+    vector_indexes: Vec<VectorIndex>,
+    exists: bool,
+}
+
+async fn find_table(client: &Client, arguments: &Arguments) -> Result<Found, Error> {
     let name = &arguments.table;
     let given = arguments.key.clone().map(|partition| KeySchema { partition, sort: arguments.sort.clone() });
     match (client.describe_table(name).await, given) {
@@ -194,10 +207,15 @@ async fn find_table(client: &Client, arguments: &Arguments) -> Result<(Option<Ne
         ))),
         (Ok(table), _) => {
             let indexes = table.indexes.into_iter().map(|described| described.index).collect();
-            Ok((Some(NewTable { indexes, ..arguments.shape.table(table.name, table.key) }), true))
+            let vector_indexes = table.vector_indexes.into_iter().map(|described| described.index).collect();
+            let table = Some(NewTable { indexes, ..arguments.shape.table(table.name, table.key) });
+            Ok(Found { table, vector_indexes, exists: true })
         }
         (Err(error), _) if !error.is_not_found() => Err(error.into()),
-        (Err(_), key) => Ok((key.map(|key| arguments.shape.table(name.clone(), key)), false)),
+        (Err(_), key) => {
+            let table = key.map(|key| arguments.shape.table(name.clone(), key));
+            Ok(Found { table, vector_indexes: arguments.shape.vector_indexes.clone(), exists: false })
+        }
     }
 }
 
@@ -289,7 +307,7 @@ impl Load {
     /// Creates the table, unless it exists.
     async fn create_table(&mut self) -> Result<(), Error> {
         if let Some(table) = self.table.as_ref().filter(|_| !self.exists && !self.arguments.dry_run) {
-            self.client.create_table(table).await?;
+            self.client.create_table_with_vector_indexes(table, &self.arguments.shape.vector_indexes).await?;
             self.client.wait_active(&table.name, PATIENCE).await?;
             self.exists = true;
         }

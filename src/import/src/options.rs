@@ -19,6 +19,8 @@ pub struct Options {
     pub key: Option<KeySchema>,
     /// The types of its indexes' key attributes.
     pub index_keys: BTreeMap<String, KeyType>,
+    /// The attributes of its vector indexes, each with its number of dimensions.
+    pub vectors: BTreeMap<String, u32>,
     /// Whether JSON must have DynamoDB's types.
     pub is_typed: bool,
     /// Types of columns, by name.
@@ -54,6 +56,7 @@ impl Options {
             table,
             key,
             index_keys: BTreeMap::new(),
+            vectors: BTreeMap::new(),
             is_typed: false,
             types: BTreeMap::new(),
             names: BTreeMap::new(),

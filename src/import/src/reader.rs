@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use watertable_core::model::{Item, KeySchema, KeyType};
+use watertable_core::model::{AttributeValue, Item, KeySchema, KeyType};
 
 use super::{
     Change, Column, Decimal, Entry, Event, Options, Origin, Schema,
@@ -16,7 +16,7 @@ use super::{
     encoding::Decoder,
     entry::{list, refuse},
     json,
-    sheet::{Guess, csv, xlsx},
+    sheet::{Guess, Spellings, csv, xlsx},
 };
 
 const ZIP: &[u8] = b"PK\x03\x04";
@@ -48,6 +48,7 @@ pub(super) struct Reader<'a> {
     pub index_keys: BTreeMap<String, KeyType>,
     /// What is guessed for a column of one file holds for the next.
     pub guessed: BTreeMap<String, Guess>,
+    pub spellings: Spellings,
     /// So does its decimal mark.
     pub decimals: BTreeMap<String, Decimal>,
     has_schema: bool,
@@ -77,6 +78,7 @@ impl<'a> Reader<'a> {
             key: options.key.clone(),
             index_keys: options.index_keys.clone(),
             guessed: BTreeMap::new(),
+            spellings: Spellings::default(),
             decimals: BTreeMap::new(),
             has_schema: false,
             file: Path::new("").into(),
@@ -210,8 +212,26 @@ impl<'a> Reader<'a> {
             return Err(format!("the key {missing} is missing; the item has {names}"));
         }
         self.with_key += 1;
+        if !is_deletion {
+            check_vectors(&item, &self.options.vectors)?;
+        }
         let key_of = if is_deletion { KeySchema::key_of_key } else { KeySchema::key_of_item };
         let key = item.validate().and_then(|()| self.key.as_ref().map(|key| key_of(key, &item)).transpose());
         Ok(Change { key: key.map_err(|error| error.to_string())?, item, is_deletion })
     }
+}
+
+/// Errors: a vector index would refuse the item. `vectors`: see [`Options::vectors`].
+fn check_vectors(item: &Item, vectors: &BTreeMap<String, u32>) -> Result<(), String> {
+    let is_number = |element: &AttributeValue| matches!(element, AttributeValue::N(_));
+    for (name, value) in item.iter() {
+        let Some(&dimensions) = vectors.get(name.as_str()) else { continue };
+        let fits = matches!(value, AttributeValue::L(list) if list.len() == dimensions as usize && list.iter().all(is_number));
+        if !fits {
+            return Err(format!(
+                "{name} is the vector of an index, and must be a list of {dimensions} numbers"
+            ));
+        }
+    }
+    Ok(())
 }

@@ -9,6 +9,7 @@ mod header;
 mod merges;
 mod numbers;
 mod row;
+mod spellings;
 mod totals;
 pub(super) mod xlsx;
 
@@ -31,6 +32,8 @@ use super::{
     json::{Converter, parse_plain_cell, parse_set_cell, parse_typed_cell},
     reader::{Reader, Request},
 };
+
+pub(crate) use self::spellings::Spellings;
 
 /// Turns rows into entries. `delimiter`: of CSV; `None` for a workbook.
 fn read(
@@ -221,8 +224,9 @@ impl Sheet {
                 }
                 if missing.is_none() {
                     self.decide_by(reader, &row)?;
+                    self.totals.add(&row);
                 }
-                self.item(std::mem::take(&mut row.cells), reader.options)
+                self.item(std::mem::take(&mut row.cells), reader.options, &mut reader.spellings)
                     .map_err(|fault| missing.unwrap_or(fault))
             }
         };
@@ -269,18 +273,26 @@ impl Sheet {
 
     /// Whether a row has the sums of the rows above it, and nothing else.
     fn has_totals(&self, row: &Row, options: &Options) -> bool {
-        let float = |number: Number| number.to_string().parse::<f64>().ok();
         let is_sum = |((rule, cell), sum): ((&Option<Rule>, &Cell), &Option<Number>)| {
             let (total, _) = number(rule.as_ref()?, cell, self.delimiter, options).ok()?;
-            let (total, sum) = (float(total)?, float((*sum)?)?);
-            // A spreadsheet adds before it rounds.
-            Some(sum != 0.0 && (total - sum).abs() <= sum.abs() * 1e-3)
+            Some(totals::is_sum(total, (*sum)?))
         };
-        self.totals.may_be_in(row)
-            && self.rules.iter().zip(&row.cells).zip(&self.sums).any(|it| is_sum(it) == Some(true))
+        if !self.totals.may_be_in(row) {
+            return false;
+        }
+        let are_sums: Vec<bool> =
+            self.rules.iter().zip(&row.cells).zip(&self.sums).filter_map(is_sum).collect();
+        let has_sum = are_sums.contains(&true) || self.totals.has_sum_with_unit(row);
+        // A label further right may be an ordinary value, and the third id is often the sum of the first two.
+        has_sum && (totals::begins_with_label(row) || !are_sums.contains(&false))
     }
 
-    fn item(&mut self, cells: Vec<Cell>, options: &Options) -> Result<Item, (usize, String)> {
+    fn item(
+        &mut self,
+        cells: Vec<Cell>,
+        options: &Options,
+        spellings: &mut Spellings,
+    ) -> Result<Item, (usize, String)> {
         let mut item = Item::new();
         let mut converter = Converter::new(options.limits);
         for (at, cell) in
@@ -296,8 +308,14 @@ impl Sheet {
                     format!("this column has no name in the header: {}", header::naming_flags(at)),
                 ));
             };
+            let is_guessed_number = rule.is_guessed() && rule.column.kind == ColumnType::NUMBER;
+            let written = (is_guessed_number && cell.kind != CellKind::Number).then(|| cell.text.clone());
             let value = self.value(rule, cell, options, &mut converter).map_err(|why| (at, why))?;
             if let AttributeValue::N(number) = &value {
+                if let Some(text) = written.filter(|text| spellings.differs(name.as_str(), *number, text)) {
+                    let why = "would be one number with another text in an earlier row";
+                    return Err((at, objection_message(name.as_str(), &text, why)));
+                }
                 self.sums[at] = self.sums[at].and_then(|sum| sum.checked_add(number).ok());
             }
             item.insert(name, value);
@@ -363,10 +381,7 @@ fn number(
     let reading = reading.ok_or_else(|| misfit(rule, cell, "a number"))?;
     let objection = rule.guess.and_then(|guess| guess.objection(text, reading, options));
     if let Some(why) = objection.filter(|_| rule.decimal != Some(Decimal::Comma)) {
-        let [as_text, as_number] = [ColumnType::TEXT, ColumnType::NUMBER].map(|kind| kind.flag(name));
-        return Err(format!(
-            "{name}: \"{text}\" {why}; {as_text} keeps the column as text, and {as_number} reads numbers"
-        ));
+        return Err(objection_message(name, text, why));
     }
     if rule.is_decimal_in_doubt && matches!(reading, Reading::Ambiguous { .. }) && text.contains('.') {
         return Err(format!(
@@ -386,6 +401,12 @@ fn number(
         .with(decimal)
         .ok_or_else(|| misfit(rule, cell, &format!("a number with --decimal {decimal}")))?;
     Ok((number, Some(decimal)))
+}
+
+/// Says why a text is not taken for a number, although its column has numbers so far.
+fn objection_message(name: &str, text: &str, why: &str) -> String {
+    let [as_text, as_number] = [ColumnType::TEXT, ColumnType::NUMBER].map(|kind| kind.flag(name));
+    format!("{name}: \"{text}\" {why}; {as_text} keeps the column as text, and {as_number} reads numbers")
 }
 
 /// Says that a cell does not have its column's type.

@@ -23,6 +23,7 @@ pub mod placeholders;
 pub mod shape;
 pub mod ticker;
 pub mod time;
+pub mod vector_index;
 pub mod view;
 
 pub use error::Error;

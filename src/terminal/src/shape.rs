@@ -5,10 +5,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use watertable_client::{Index, IndexKind, NewTable, StreamViewType};
+use watertable_client::{Index, IndexKind, NewTable, StreamViewType, VectorIndex};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, Projected, TableName};
 
-use super::{key, time, view::parse_view};
+use super::{key, time, vector_index, view::parse_view};
 
 /// The options of a new table, besides its name and key.
 #[derive(Debug, clap::Args)]
@@ -34,6 +34,12 @@ pub struct Shape {
     /// How long to keep stream records, 1s to 35d; more than 24h are served from the archive.
     #[arg(long, value_parser = time::parse_duration, default_value = "24h", value_name = "DURATION")]
     pub retention: Duration,
+    /// Create a vector index: name, vector attribute and dimensions; repeatable.
+    ///
+    /// For example by-text=embedding:768. The function is cosine (default), euclidean or dot-product. For an index with
+    /// filters, use `table index add-vector`.
+    #[arg(long = "vector-index", value_parser = vector_index::parse, value_name = vector_index::VALUE_NAME)]
+    pub vector_indexes: Vec<VectorIndex>,
 }
 
 impl Shape {

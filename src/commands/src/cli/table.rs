@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use watertable_client::{Client, Kind, Partition, Table, VectorIndex};
+use watertable_client::{Client, Kind, Partition, Table};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
 
 use super::{
@@ -103,12 +103,6 @@ pub(super) struct Create {
     sort: Option<KeyAttribute>,
     #[command(flatten)]
     shape: Shape,
-    /// Create a vector index: name, vector attribute and dimensions; repeatable.
-    ///
-    /// For example by-text=embedding:768. The function is cosine (default), euclidean or dot-product. For an index with
-    /// filters, use `table index add-vector`.
-    #[arg(long = "vector-index", value_parser = vectors::parse, value_name = vectors::VALUE_NAME)]
-    vector_indexes: Vec<VectorIndex>,
 }
 
 pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> {
@@ -117,7 +111,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Create(create) => {
             let key = KeySchema { partition: create.key, sort: create.sort };
             let table = create.shape.table(create.table, key);
-            client.create_table_with_vector_indexes(&table, &create.vector_indexes).await?;
+            client.create_table_with_vector_indexes(&table, &create.shape.vector_indexes).await?;
             client.wait_active(&table.name, PATIENCE).await?;
             show(global.output, &describe(&client, &table.name).await?)
         }

@@ -49,7 +49,10 @@ pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) 
     caller.authorize_items(Verb::Put, &options.table, None, &|| None)?;
     let table = tables::look_up(caller, &options.table).await?;
     let index_keys = table.key_attributes().map(|key| (key.name.to_string(), key.kind)).collect_tree();
-    let options = Options { key: Some(table.key_schema), index_keys, limits: Limits::UPLOAD, ..options };
+    let schemas = table.vector_indexes.values().map(|known| &known.index.schema);
+    let vectors = schemas.map(|schema| (schema.attribute.to_string(), schema.dimensions)).collect_tree();
+    let options =
+        Options { key: Some(table.key_schema), index_keys, vectors, limits: Limits::UPLOAD, ..options };
     caller
         .aside(async move {
             let (mut page, mut fault) = (FilePage::default(), None);

@@ -288,6 +288,9 @@ fn guess(name: String, samples: &[Sample<'_>], options: &Options, delimiter: Opt
         return guessed(name, ColumnType::Typed, format!("line {} has DynamoDB's typed JSON", typed.line));
     }
     if samples.iter().all(|it| is_nested(&it)) {
+        if options.vectors.contains_key(&name) {
+            return guessed(name, ColumnType::Json, "vector of an index".to_owned());
+        }
         let otherwise = Some(ColumnType::Json.flag(&name));
         return Column {
             otherwise,

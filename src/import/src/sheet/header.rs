@@ -190,10 +190,14 @@ impl Header {
                 let is_first = headings.iter().all(|left: &Heading| left.name.is_none() && !left.is_left_out);
                 heading.is_left_out = is_first && values.all(|cell| cell.text.parse::<u64>().is_ok());
                 if !heading.is_left_out {
+                    let place = if row.line == 0 {
+                        "--header".to_owned()
+                    } else {
+                        format!("the header (line {})", row.line)
+                    };
                     return refuse(format!(
-                        "column {} has values, but no name in the header (line {}): {}",
+                        "column {} has values, but no name in {place}: {}",
                         column + 1,
-                        row.line,
                         naming_flags(column)
                     ));
                 }

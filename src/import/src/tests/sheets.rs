@@ -230,6 +230,7 @@ fn rows_after_the_sample_are_not_misread() {
     let late = |delimiter, last| column("x", delimiter, &[&["1"; 1001][..], &[last]].concat(), &options());
     late(';', "12.000").fails_with("line 1003, column 2: x: \"12.000\" is 12 with --decimal point");
     late(',', "01067").fails_with("--type x:S takes any text");
+    late(',', "1.0").fails_with("would be one number").fails_with("--type x:S");
     late(',', "1,2").fails_with("--decimal point");
     assert_eq!(late(';', "7,25").items.last(), items(r#"{"id":"a","x":7.25}"#).last());
 }
@@ -313,6 +314,16 @@ fn notes_and_totals_below_a_table_are_left_out() {
         .says("the census");
     read("id,n\na,2\n* without the islands").has(one).says("line 3 begins notes");
     read("id,n,unit\na,1,kg\nb,2,kg\nTotal,3,kg").says("line 4 has the totals");
+    read("id,n,unit\na,1,kg\nb,2,Kg\nTotal,3,kg").says("line 4 has the totals");
+    read("id,n,unit\na,1,kg\nid,n,unit\nb,2,kg\nTotal,3,kg").says("line 5 has the totals");
+    read("id,n,unit\na,1,kg\nb,2,kg\nTotal,3,kg\n\nSource: census,,see p. 3").says("line 4 has the totals");
+    assert_eq!(read("id,n,country\na,1,DE\nb,2,FR\nTotal,3,FR").items.len(), 3);
+    read("n,unit,id\n1,kg,a\n2,kg,b\n3,kg,Total").says("line 4 has the totals");
+    read("id,n\na,1 kg\nb,2 kg\nTotal,3 kg").says("line 4 has the totals");
+    read("id,n\na,$1.50\nb,$2.00\nTotal,$3.50").says("line 4 has the totals");
+    assert_eq!(read("id,n\na,1 kg\nb,2 kg\nTotal,4 kg").items.len(), 3);
+    assert_eq!(read("id,kind,n\na,part,1\nb,part,2\nc,sum,3").items.len(), 3);
+    assert_eq!(read("id,kind,n\n1,part,5\n2,part,6\n3,total,9").items.len(), 3);
     read("id,n,share\na,2,\nTotal,2,100 %").has(one).says("line 3 has the totals");
     read("id,n\na,2\n\nb,").has(&format!("{one}\n{{\"id\":\"b\"}}"));
     read("id,n\n\nRio de Janeiro,\na,2").has(&format!("{{\"id\":\"Rio de Janeiro\"}}\n{one}"));
@@ -352,4 +363,11 @@ fn a_header_may_declare_sets_and_null() {
 fn mac_os_roman_is_not_taken_for_windows() {
     read(b"id,t\na,Z\x9frich").is_refused("--encoding");
     read(b"id,t\na,\xc9mile M\xdcLLER").has(r#"{"id":"a","t":"Émile MÜLLER"}"#);
+}
+
+#[test]
+fn the_vector_of_an_index_is_read_as_a_list_and_checked() {
+    let options = Options { vectors: [("v".to_owned(), 2)].into(), ..options() };
+    read_with("id;v\na;[0.5, 1]", &options).has(r#"{"id":"a","v":[0.5,1]}"#);
+    read_with("id;v\na;[0.5]", &options).fails_with("must be a list of 2 numbers");
 }
