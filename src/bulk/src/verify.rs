@@ -190,9 +190,13 @@ fn report(
             "completeFromMs": fold.complete_from_ms, "comparedItems": compared,
         }))?;
     } else {
+        let verdict = match agrees {
+            true if compared == 0 && items > 0 => "nothing could be compared",
+            true => "agrees",
+            false => "differs",
+        };
         print_line(&format!(
-            "{}: the stream has {}, which give {}; the table has {items}",
-            if agrees { "agrees" } else { "differs" },
+            "{verdict}: the stream has {}, which give {}; the table has {items}",
             counted(fold.records, "record"),
             counted(fold.items() as u64, "item"),
         ))?;
