@@ -195,7 +195,14 @@ fn comparisons(condition: &Condition) -> usize {
         Condition::And(parts) | Condition::Or(parts) => parts.iter().map(comparisons).sum(),
         Condition::Not(part) => comparisons(part),
         Condition::In(_, candidates) => candidates.len(),
-        _ => 1,
+        Condition::Compare(..)
+        | Condition::Between(..)
+        | Condition::Exists(_)
+        | Condition::NotExists(_)
+        | Condition::Type(..)
+        | Condition::BeginsWith(..)
+        | Condition::Contains(..)
+        | Condition::Is(_) => 1,
     }
 }
 

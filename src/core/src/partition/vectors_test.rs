@@ -159,7 +159,6 @@ fn search(function: DistanceFunction, page_bytes: usize) -> Vec<(String, f64)> {
 }
 
 #[test]
-#[expect(clippy::approx_constant, reason = "scores are rounded")]
 fn a_search_finds_the_same_items_in_pages_of_any_size() {
     for (function, expected) in [
         (DistanceFunction::Cosine, [("0", 0.0), ("3", 0.2), ("1", 1.0)]),
