@@ -20,7 +20,7 @@ use watertable_core::{
     stream as streams,
 };
 
-use super::{Error, stream, tail::parse_start, view};
+use super::{Error, flags::TableFlag, stream, tail::parse_start, view};
 
 const RETRY: Duration = Duration::from_millis(500);
 /// A line that may be an answer, or something printed for people, is taken for the answer after this silence.
@@ -33,8 +33,9 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     /// The name of the table, or the ARN of a stream.
-    #[arg(long)]
     table: String,
+    #[command(flatten)]
+    _table_flag: TableFlag,
     /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
     #[arg(long, value_parser = parse_start, default_value = "latest")]
     from: Start,
