@@ -1,6 +1,7 @@
 """Commands that are spelt another way, and mistakes that they name."""
 
 import json
+import os
 import sqlite3
 import subprocess
 import sys
@@ -113,3 +114,11 @@ def test_the_data_of_dynamodb_local_is_not_passed_over(tmp_path):
     sqlite3.connect(tmp_path / "shared-local-instance.db").execute("CREATE TABLE dm (x)")
     assert "watertable follow" in run("serve", "-dbPath", tmp_path, "-port", "0", code=2)
     assert len(list(tmp_path.iterdir())) == 1
+
+
+def test_an_error_keeps_its_exit_code_if_nobody_reads_it(node):
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [PROGRAM, "table", "describe", "absent", "--endpoint", node.address]
+    with os.fdopen(writer) as closed:
+        assert subprocess.run(command, stderr=closed).returncode == 1

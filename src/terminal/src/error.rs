@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use watertable_client as client;
 use watertable_import as import;
 
-use super::escape::{escape, escape_lines};
+use super::escape::{escape, escape_lines, print_to_stderr};
 
 /// Why a command failed. The exit code says which kind of error it was; see `terminal`.
 #[derive(Debug, thiserror::Error)]
@@ -87,9 +87,9 @@ pub fn exit_code(outcome: Result<(), Error>) -> ExitCode {
         Err(error) if error.is_reader_gone() => ExitCode::SUCCESS,
         Err(error) => {
             let escape = if matches!(error, Error::Configuration(_)) { escape_lines } else { escape };
-            eprintln!("error: {}", escape(&error.to_string()));
+            print_to_stderr(&format!("error: {}", escape(&error.to_string())));
             if let Error::Client(client::Error::Unknown(_)) | Error::Unknown(_) = error {
-                eprintln!("The write may have happened, or may still happen.");
+                print_to_stderr("The write may have happened, or may still happen.");
             }
             ExitCode::from(error.exit_code())
         }

@@ -12,8 +12,14 @@ use std::{
 #[macro_export]
 macro_rules! eprintln {
     ($($text:tt)*) => {
-        std::eprintln!("{}", $crate::escape::escape(&format!($($text)*)))
+        $crate::escape::print_to_stderr(&$crate::escape::escape(&format!($($text)*)))
     };
+}
+
+/// Prints a line that is escaped already. Unlike the standard macro, this does not panic if the reader has gone.
+pub fn print_to_stderr(line: &str) {
+    // There is no place left to report that error.
+    let _ = writeln!(io::stderr(), "{line}");
 }
 
 /// Whether a terminal acts on a character: C0, DEL, C1, and those that break lines or change the direction of text.
