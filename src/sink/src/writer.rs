@@ -113,7 +113,9 @@ impl<'a> Writer<'a> {
         for (table, changes) in changes.into_iter().enumerate() {
             self.write_all(table, changes).await?;
         }
-        if commit.is_some() || self.holds_too_much() || self.deletions.iter().any(Deletions::is_full) {
+        let endangered = self.endangered_table().await?;
+        let are_deletions_due = commit.is_some() || self.holds_too_much();
+        if (are_deletions_due && endangered.is_none()) || self.deletions.iter().any(Deletions::is_full) {
             for table in 0..self.progress.len() {
                 let deletions = self.deletions[table].take();
                 self.write_judged(table, &deletions).await?;
@@ -127,6 +129,11 @@ impl<'a> Writer<'a> {
                 return Ok(Executed::Refusing(self.explain_streak(table)));
             }
             (Some(_), Some(_)) => {}
+            (Some(_), None) if let Some(table) = endangered => {
+                if must_decide {
+                    return Ok(Executed::Refusing(self.explain_danger(table)));
+                }
+            }
             (Some(failure_table), None) => self.set_aside(failure_table).await?,
         }
         let Some(checkpoints) = commit.filter(|_| self.held().next().is_none()) else {
@@ -250,6 +257,33 @@ impl<'a> Writer<'a> {
             self.options.address,
             refusals.streak(),
             self.progress[table].table.name,
+        )
+    }
+
+    /// A table with a refused change whose outdated row a deletion elsewhere could cascade to, and on to the rows that refer to it.
+    /// No retry would bring those back. So such a change is not set aside, and deletions wait until the item is corrected.
+    async fn endangered_table(&self) -> Result<Option<usize>, Error> {
+        for (table, refusals) in self.refusals.iter().enumerate() {
+            if refusals.held().any(|held| held.change.body.is_some())
+                && self.destination.deletions_cascade_to(table).await?
+                && self.destination.has_dependent_rows(table).await?
+            {
+                return Ok(Some(table));
+            }
+        }
+        Ok(None)
+    }
+
+    fn explain_danger(&self, table: usize) -> String {
+        let definition = &self.progress[table].table;
+        let Held { change, cause } =
+            self.refusals[table].held().last().expect("an endangered table has a refused change");
+        format!(
+            "{} refuses the item {} of table {}, and the sink waits until the item is corrected. A deletion could otherwise \
+             cascade to its outdated row, and on to the rows that refer to it. The error: {cause}",
+            self.options.address,
+            change.key.show(&definition.key),
+            definition.name,
         )
     }
 
