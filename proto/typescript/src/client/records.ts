@@ -111,7 +111,17 @@ interface ExpressionMembers {
     expressionAttributeNames?: Record<string, string>;
 }
 
-export function expressions({ condition, values, names }: Expressions): ExpressionMembers {
+/** Plain JavaScript gets no warning of an unknown option, and a write without its condition would overwrite the item. */
+export function refuseAwsOptions(options: object): void {
+    const name = Object.keys(options).find((key) => /expression|^indexName$/i.test(key));
+    if (name) {
+        throw new TypeError(`${name} is no option here: use condition, filter, projection, index, names or values`);
+    }
+}
+
+export function expressions(options: Expressions): ExpressionMembers {
+    refuseAwsOptions(options);
+    const { condition, values, names } = options;
     return {
         conditionExpression: condition,
         expressionAttributeValues: values && encode(values).attributes,

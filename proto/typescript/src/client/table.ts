@@ -22,6 +22,7 @@ import {
     expressions,
     type Index,
     indexMessage,
+    refuseAwsOptions,
     type SearchResult,
     streamSpecification,
     type TableInfo,
@@ -220,15 +221,9 @@ export class Table<T = Item> {
         return { item: [this.name, key], signal, traceparent };
     }
 
-    #reading({
-        projection,
-        names,
-        values,
-        filter,
-        index,
-        pageSize,
-        consistent = !index,
-    }: PageOptions): Partial<ScanRequest> {
+    #reading(options: PageOptions): Partial<ScanRequest> {
+        refuseAwsOptions(options);
+        const { projection, names, values, filter, index, pageSize, consistent = !index } = options;
         return {
             tableName: this.name,
             ...expressions({ names, values }),
@@ -289,8 +284,10 @@ export class Table<T = Item> {
     async searchVectors(
         indexName: string,
         vector: readonly number[] | Float32Array | Float64Array,
-        { topK = DEFAULT_TOP_K, condition, values, names, projection, signal }: SearchOptions = {},
+        options: SearchOptions = {},
     ): Promise<SearchResult<T>[]> {
+        refuseAwsOptions(options);
+        const { topK = DEFAULT_TOP_K, condition, values, names, projection, signal } = options;
         const request = {
             tableName: this.name,
             indexName,
