@@ -101,6 +101,9 @@ struct Spreadsheet {
     /// Take a row that has only its key for an item, and not for a note or a heading.
     #[arg(long, help_heading = HEADING)]
     lone_keys: bool,
+    /// Take a row such as "Total" for an item, even if it has the sums of the rows above.
+    #[arg(long, help_heading = HEADING)]
+    keep_totals: bool,
 }
 
 const HEADING: &str = "Spreadsheets";
@@ -164,6 +167,7 @@ impl Arguments {
             no_quotes,
             keep_spaces,
             lone_keys,
+            keep_totals,
         } = &self.spreadsheet;
         Options {
             index_keys: index_keys.chain(search_keys).map(|key| (key.name.to_string(), key.kind)).collect(),
@@ -183,6 +187,7 @@ impl Arguments {
             no_quotes: *no_quotes,
             keep_spaces: *keep_spaces,
             lone_keys: *lone_keys,
+            keep_totals: *keep_totals,
             ..Options::new(self.table.clone(), table.map(|table| table.key.clone()))
         }
     }

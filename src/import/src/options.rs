@@ -45,6 +45,8 @@ pub struct Options {
     pub keep_spaces: bool,
     /// Whether a row with only one cell is an item, and no note or heading.
     pub lone_keys: bool,
+    /// Whether a row that looks like the totals of the rows above is an item.
+    pub keep_totals: bool,
     /// How much memory and work reading may take.
     pub limits: Limits,
 }
@@ -69,6 +71,7 @@ impl Options {
             no_quotes: false,
             keep_spaces: false,
             lone_keys: false,
+            keep_totals: false,
             limits: Limits::COMMAND,
         }
     }

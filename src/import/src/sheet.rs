@@ -200,7 +200,9 @@ impl Sheet {
             return self.notice_once(reader, line, "repeats the header; such lines are left out");
         }
         if self.has_totals(&row, reader.options) {
-            return reader.notice(&format!("line {line} has the totals of the rows above, and is left out"));
+            return reader.notice(&format!(
+                "line {line} has the totals of the rows above, and is left out, unless --keep-totals is given"
+            ));
         }
         if row.is_trimmed {
             self.notice_once(
@@ -277,7 +279,7 @@ impl Sheet {
             let (total, _) = number(rule.as_ref()?, cell, self.delimiter, options).ok()?;
             Some(totals::is_sum(total, (*sum)?))
         };
-        if !self.totals.may_be_in(row) {
+        if options.keep_totals || !self.totals.may_be_in(row) {
             return false;
         }
         let are_sums: Vec<bool> =

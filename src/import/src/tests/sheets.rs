@@ -324,6 +324,9 @@ fn notes_and_totals_below_a_table_are_left_out() {
     assert_eq!(read("id,n\na,1 kg\nb,2 kg\nTotal,4 kg").items.len(), 3);
     assert_eq!(read("id,kind,n\na,part,1\nb,part,2\nc,sum,3").items.len(), 3);
     assert_eq!(read("id,kind,n\n1,part,5\n2,part,6\n3,total,9").items.len(), 3);
+    let company = "id,rank\nShell,1\nBP,2\nTotal,3\nEni,9";
+    read(company).says("unless --keep-totals");
+    assert_eq!(read_with(company, &Options { keep_totals: true, ..options() }).items.len(), 4);
     read("id,n,share\na,2,\nTotal,2,100 %").has(one).says("line 3 has the totals");
     read("id,n\na,2\n\nb,").has(&format!("{one}\n{{\"id\":\"b\"}}"));
     read("id,n\n\nRio de Janeiro,\na,2").has(&format!("{{\"id\":\"Rio de Janeiro\"}}\n{one}"));
