@@ -31,7 +31,7 @@ pub struct Arguments {
     /// The default is latest, and for a search trim-horizon.
     #[arg(long, value_parser = parse_start)]
     from: Option<Start>,
-    /// Search up to and including this time, and exit: now, a time or an age. --key, --filter and --text need it.
+    /// Search up to and including this time, and exit: now, a time or an age. --key, --filter, --text and --writer need it, or --until-idle.
     #[arg(long, value_name = "TIME", value_parser = search::parse_moment)]
     to: Option<u64>,
     #[command(flatten)]

@@ -33,7 +33,7 @@ pub struct Config {
     pub cache_mib: Option<u64>,
     /// Memory for recent log entries, which followers and stream readers read, MiB.
     pub tail_mib: usize,
-    /// Threads for requests and Raft. If absent: one less than there are cores, but at least one.
+    /// Threads for requests. With 2 or more, Raft gets as many again, up to 8. If absent: one less than there are cores, but at least one.
     pub threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number.
     pub partitions: u32,

@@ -453,10 +453,13 @@ fn check_lost_ends(log: &Log, catalog: &Catalog) -> Result<(), StartError> {
         let replicas =
             catalog.partitions.get(&group).map_or(catalog.nodes.len(), |partition| partition.holders().len());
         if let Some(end) = log.lost_end(group).filter(|_| replicas < REPLICAS) {
-            let advice = if catalog.nodes.len() > 1 {
-                "Recover the cluster on another node, if that is intact"
-            } else {
-                "To go on without them, run `watertable recover`"
+            let advice = match (catalog.nodes.len(), replicas) {
+                (..=1, _) => "To go on without them, run `watertable recover`",
+                (_, ..=1) => {
+                    "No other node has this partition, and a recovery on any node empties the partitions of the others. \
+                     Read what `watertable recover` prints on each node before you give --yes"
+                }
+                _ => "Recover the cluster on another node, if that is intact and has all partitions",
             };
             return Err(StartError::Incompatible(format!(
                 "the last write to the log is damaged or missing, with entries of group {group} up to index {}. They may have \

@@ -151,6 +151,12 @@ fn show(survey: &Survey) -> Result<(), Error> {
             "The repair of {table} has not ended: some of its items may stay missing or wrong."
         ))?;
     }
+    if !others.is_empty() {
+        print_line(
+            "If this node crashed under writes and the others went on without it, readers of streams can miss its last \
+             change in each partition. Then rebuild every copy of the tables from their items.",
+        )?;
+    }
     print_line("Global indexes are rebuilt when the node starts.")?;
     show_transactions(&survey.transactions)?;
     Ok(print_line("")?)

@@ -106,7 +106,7 @@ pub(crate) struct Arguments {
     /// Storage engine for items: fjall, redb, sled or memory [default: fjall, or redb if they are encrypted].
     #[arg(long)]
     engine: Option<String>,
-    /// Threads for requests and Raft [default: one less than there are cores].
+    /// Threads for requests. With 2 or more, Raft gets as many again, up to 8 [default: one less than there are cores].
     #[arg(long)]
     threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number [default: 1].
