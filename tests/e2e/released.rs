@@ -26,4 +26,5 @@ mod resume;
 mod rust_client;
 mod rust_model;
 pub mod shim;
+mod since_0_5;
 mod surface;

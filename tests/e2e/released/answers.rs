@@ -32,6 +32,10 @@ async fn add_table(nodes: &Deployment, name: &str, answers: &mut Value) {
         let entries = nodes.scan(json!({ "TableName": name, "IndexName": index })).await;
         answers[format!("Scan {name} {index}")] = json!({ "Items": entries });
     }
+    for index in table["VectorIndexes"].as_array().into_iter().flatten() {
+        let index = text(&index["IndexName"]);
+        answers[format!("SearchVectors {name} {index}")] = super::since_0_5::search(nodes, name, index).await;
+    }
     answers[format!("DescribeTimeToLive {name}")] = nodes.call("DescribeTimeToLive", by_name).await;
     answers[format!("ListTagsOfResource {name}")] = nodes.call("ListTagsOfResource", by_arn.clone()).await;
     if let Ok(policy) = nodes.try_call("GetResourcePolicy", &by_arn).await {
@@ -59,6 +63,11 @@ async fn add_descriptions(nodes: &Deployment, name: &str, answers: &mut Value) {
             let mut listed = described["indexes"].as_array().into_iter().flatten();
             let is_measured = table["ItemCount"] == count(name)
                 && indexes(&table).all(|index| index["ItemCount"] == of_index(&index["IndexName"]))
+                && table["VectorIndexes"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .all(|index| index["ItemCount"] == count(name))
                 && listed.all(|index| index["entries"] == of_index(&index["indexName"]));
             is_measured.then_some((table, described))
         })

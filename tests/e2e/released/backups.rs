@@ -9,6 +9,7 @@ use std::{path::Path, process::Command};
 use serde_json::{Value, json};
 
 use super::{
+    deployment::key_in,
     golden::{GOLDEN, Program, entries, file_name, releases_since},
     recorder::variable,
 };
@@ -23,6 +24,10 @@ const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abc
 
 /// The archive in a release's folder.
 const OF_RELEASE: &str = "backups.tar.gz";
+/// A second archive in a release's folder, since 0.5.
+const SERVICE_OF_RELEASE: &str = "service.tar.gz";
+/// The recorder puts this file into that archive. It has the access key that a restore brings back.
+const ACCESS_KEY_FILE: &str = "access-key";
 
 struct Archived(Cluster);
 
@@ -78,6 +83,30 @@ async fn record(program: &Program, archive: &Path) {
     }
 }
 
+/// What the archive has since 0.5: a vector index, a trigger and a consumer for which a change is due, and an access key.
+async fn record_service(program: &Program, archive: &Path) {
+    let node = Archived::start(program, archive, true).await;
+    node.run("table create served --key id:S --stream NEW_IMAGE --vector-index near=vector:2");
+    node.run("backup enable served");
+    node.run("trigger create served http://127.0.0.1:8/ --name mailer --paused --from trim-horizon");
+    node.run("consumer read served auditor --from trim-horizon --until-idle");
+    node.run(r#"item put served {"id":"due","vector":[1,2]}"#);
+    let key = key_in(&node.run("key create reports").remove(0));
+    node.run(&format!("backup create served served-late --access-key {key}"));
+    std::fs::write(archive.join(ACCESS_KEY_FILE), key).expect("it is written");
+}
+
+async fn restore_service(archive: &Path) {
+    let key = std::fs::read_to_string(archive.join(ACCESS_KEY_FILE)).expect("the key is recorded");
+    let node = Archived::start(&Program::present(), archive, true).await;
+    node.run("restore --all --with-triggers --with-keys");
+    let run = |line: &str| node.run(&format!("{line} --access-key {key}")).remove(0);
+    assert_eq!(run("key list")[0]["name"], "reports");
+    assert_eq!(run("trigger describe mailer")["tableName"], "served");
+    assert_eq!(run("consumer read served auditor --limit 1")["keys"]["id"], "due");
+    assert_eq!(run("item search served [1,2] --index near")["item"]["id"], "due");
+}
+
 async fn restore(archive: &Path) {
     let node = Archived::start(&Program::present(), archive, true).await;
     for table in TABLES {
@@ -107,6 +136,21 @@ pub async fn record_release(program: &Program, release: &Path) {
         let folder = tempfile::tempdir().expect("a temporary folder");
         record(program, folder.path()).await;
         tar("-czf", &file, folder.path());
+    }
+    let file = release.join(SERVICE_OF_RELEASE);
+    if program.version >= (0, 5) && !file.exists() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        record_service(program, folder.path()).await;
+        tar("-czf", &file, folder.path());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_recorded_service_is_restored() {
+    for release in releases_since((0, 5)) {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        tar("-xf", &release.join(SERVICE_OF_RELEASE), folder.path());
+        restore_service(folder.path()).await;
     }
 }
 

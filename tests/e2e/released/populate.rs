@@ -40,6 +40,8 @@ pub struct Saved {
     pub unread_across_splits: Option<Vec<Value>>,
     /// The items in the backup `kept`, which is in the node's data directory.
     pub backed_up: Option<Vec<Value>>,
+    /// The paused trigger that begins with a copy of the table `embedded`.
+    pub copying_trigger: Option<String>,
 }
 
 /// A token, and the records or items after it.
@@ -79,6 +81,10 @@ pub async fn populate(nodes: &mut Deployment) -> Saved {
             backed_up = Some(backup(nodes).await);
         }
     }
+    let mut copying_trigger = None;
+    if nodes.program.version >= (0, 5) {
+        copying_trigger = Some(super::since_0_5::populate(nodes).await);
+    }
     let (trigger, mapping) = triggers(nodes).await;
     let position = consumers(nodes).await;
     let iterators = iterators_and_unread_records(nodes).await;
@@ -100,6 +106,7 @@ pub async fn populate(nodes: &mut Deployment) -> Saved {
         expiry_ms,
         unread_across_splits,
         backed_up,
+        copying_trigger,
     }
 }
 

@@ -27,6 +27,9 @@ pub async fn resume(nodes: &mut Deployment, saved: &Saved) {
     triggers(nodes, saved).await;
     split_table(nodes, saved).await;
     backup(nodes, saved).await;
+    if let Some(trigger) = &saved.copying_trigger {
+        super::since_0_5::resume(nodes, trigger).await;
+    }
     access(nodes, saved).await;
     writes(nodes).await;
 }

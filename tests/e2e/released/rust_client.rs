@@ -1,4 +1,4 @@
-//! A program that uses every function of the Rust client as released from 0.2 to 0.4. Only add to it: if it has to be edited to
+//! A program that uses every function of the Rust client as released from 0.2 to 0.5. Only add to it: if it has to be edited to
 //! compile, so do the programs of users.
 //!
 //! It relies on what the documentation promises, and on no more:
@@ -38,7 +38,12 @@ use watertable::client::{
     BackupList, PlannedTable, RecordSelection, RestorePlan, RestoreQuery, RetentionChange, Search,
     SearchPage, Undo, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest, UnplannedTable, WindowList,
 };
+use watertable::client::{
+    ConsumerDelivery, HandlerError, OnError, ProcessError, Processor, SearchResult, TableVectorIndex,
+    UndoConflict, VectorIndex, VectorSearch, Writer,
+};
 use watertable::model::id::{GroupId, NodeId};
+use watertable::model::vector::DistanceFunction;
 use watertable::model::{
     AttributeName, AttributeValue, HashRange, Item, KeyAttribute, KeySchema, KeyType, Projected, TableName,
 };
@@ -680,5 +685,115 @@ async fn restore_plans(client: &Client, table: &TableName) -> Outcome {
     assert_eq!(client.backup_list(Some(table)).await?, BackupList::default());
     let cancelled: Result<Vec<String>, Error> = client.cancel_jobs(table, None::<&str>).await;
     assert!(cancelled.is_err_and(|error| error.is_not_found()));
+    Ok(())
+}
+
+// What 0.5 has added.
+
+assert_fields! {
+    ConsumedBatch { recovered: bool, attempt: u32 }
+    Record { writer: Option<Writer> }
+    SearchResult { item: Item, score: f64 }
+    Table { vector_indexes: Vec<TableVectorIndex>, records_writers: bool }
+    TableVectorIndex {
+        index: VectorIndex, status: IndexStatus, copied_percent: Option<u32>, items: Option<u64>, bytes: Option<u64>,
+    }
+    UndoConflict { current: Option<Item>, attributes: Vec<String>, overwritten_attributes: Vec<String>, resolvable: bool }
+    UndoItem { conflict: Option<UndoConflict> }
+    UndoReport { resolvable_conflicts: u64 }
+    VectorIndex {
+        name: TableName, attribute: AttributeName, dimensions: u32, function: DistanceFunction,
+        partition: Option<KeyAttribute>, filters: Vec<KeyAttribute>, projected: Projected,
+    }
+    VectorSearch {
+        index: TableName, vector: Vec<f32>, top_k: u32, condition: Option<Expression>, projection: Option<Expression>,
+    }
+}
+
+#[rustfmt::skip]
+const _: &[Method] = &[
+    Method::SEARCH_VECTORS, Method::RESTORE_ACCESS_KEYS, Method::REPORT_SINK, Method::START_SCRUB, Method::GET_SCRUBS,
+];
+
+const _: &[DistanceFunction] =
+    &[DistanceFunction::Cosine, DistanceFunction::Euclidean, DistanceFunction::DotProduct];
+const _: &[OnError] = &[OnError::Retry, OnError::Skip, OnError::Stop];
+const _: &[ConsumerDelivery] = &[ConsumerDelivery::Pull, ConsumerDelivery::Sequential];
+const _: fn(&Error) -> bool = Error::lacks_records;
+const _: fn(&ProcessError) -> bool =
+    |error| matches!(error, ProcessError::Client(_) | ProcessError::Gap | ProcessError::Handler(_));
+
+const _: fn(&Client, &TableName) = |client, table| {
+    let _: &dyn Future<Output = Result<(), Error>> =
+        &client.report_sink(table, "sink", v1::SinkReport::default());
+    let _: &dyn Future<Output = Result<Option<u64>, Error>> = &client.count_sink_retries(table, "sink", None);
+    let _: &dyn Future<Output = Result<v1::RestoreAccessKeysResponse, Error>> =
+        &client.restore_access_keys("cluster");
+    let _: &dyn Future<Output = Result<v1::StartScrubResponse, Error>> = &client.start_scrub();
+    let _: &dyn Future<Output = Result<Vec<v1::NodeScrubs>, Error>> = &client.scrubs();
+};
+
+#[tokio::test]
+async fn a_program_written_for_0_5_compiles_and_runs() -> Outcome {
+    let cluster = Cluster::start(1).await;
+    let client = Client::connect(vec![cluster.nodes[0].address.clone()], options(None))?;
+    let table = create_table(&client).await?.name;
+    assert!(client.record_writers(&table, true).await?.records_writers);
+    client.put_item(&table, &order(1, 10), WriteOptions::default()).await?;
+    process_after_a_failure(&client, &table).await?;
+    vector_search(&client).await
+}
+
+async fn process_after_a_failure(client: &Client, table: &TableName) -> Outcome {
+    let open = OpenConsumer {
+        table_name: table.to_string(),
+        name: "mailing".to_owned(),
+        start: ConsumerStart::TrimHorizon.into(),
+        ..Default::default()
+    };
+    let done = Arc::new(tokio::sync::Notify::new());
+    let stop = done.clone().notified_owned();
+    let processor: Processor =
+        client.process(open).workers(2).skip_gaps().on_error(|_, _| OnError::Retry).stop_on(stop);
+    let mut attempts = Vec::new();
+    let handler = |batch: Arc<ConsumedBatch>| {
+        attempts.push(batch.attempt);
+        let done = done.clone();
+        async move {
+            if batch.attempt == 1 {
+                return Err(HandlerError::from("not yet"));
+            }
+            done.notify_one();
+            Ok(())
+        }
+    };
+    processor.run(handler).await?;
+    assert_eq!(attempts, [1, 2]);
+    Ok(())
+}
+
+async fn vector_search(client: &Client) -> Outcome {
+    let new = NewTable {
+        name: "notes".parse()?,
+        key: KeySchema { partition: KeyAttribute { name: attribute("id"), kind: KeyType::S }, sort: None },
+        indexes: Vec::new(),
+        stream: None,
+        partitions: 1,
+        retention_ms: 3_600_000,
+    };
+    let near = VectorIndex::new("near".parse()?, attribute("vector"), 2);
+    client.create_table_with_vector_indexes(&new, std::slice::from_ref(&near)).await?;
+    client.wait_active(&new.name, PATIENCE).await?;
+    let vector = AttributeValue::L(vec![number(3), number(0)]);
+    let item: Item = key(1).into_iter().chain([(attribute("vector"), vector)]).collect();
+    client.put_item(&new.name, &item, WriteOptions::default()).await?;
+    let results = client.search_vectors(&new.name, VectorSearch::new(near.name.clone(), [1.0, 0.0])).await?;
+    assert_eq!((&results[0].item, results[0].score), (&key(1), 0.0));
+    let measured = client.measure_table(&new.name).await?;
+    assert_eq!(measured.vector_index(&near.name).map(|known| &known.index), Some(&near));
+
+    let mut far = VectorIndex::new("far".parse()?, attribute("vector"), 2);
+    far.function = DistanceFunction::Euclidean;
+    assert_eq!(client.create_vector_index(&new.name, &far).await?.vector_indexes.len(), 2);
     Ok(())
 }
