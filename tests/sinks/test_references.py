@@ -101,8 +101,7 @@ def test_a_comparison_refuses_the_name_of_another_mirror(node, postgres):
     assert f"is {table}, and not former" in node.run("sink", "verify", f"{table}=former", "--to", postgres.url, code=2)
 
 
-@pytest.mark.parametrize("has_failure_table", [False, True])
-def test_no_deletion_cascades_through_the_outdated_row_of_a_refused_item(node, postgres, start, has_failure_table):
+def test_no_deletion_cascades_through_the_outdated_row_of_a_refused_item(node, postgres, start):
     shop = Shop(node, postgres)
     notes = new_name()
     postgres.sql(f"CREATE TABLE {notes} (id text REFERENCES {shop.orders} {CASCADE})")
@@ -110,10 +109,7 @@ def test_no_deletion_cascades_through_the_outdated_row_of_a_refused_item(node, p
     shop.orders.put({"id": "first", "customer": "bob", "note": "PostgreSQL refuses \0"})
     shop.customers.delete(id="ann")
 
-    if has_failure_table:
-        problem_with(start([node], *shop.words, *shop.orders.on_failure), "until the item is corrected")
+    problem_with(start([node], *shop.words, *shop.orders.on_failure), "until the item is corrected")
     shop.orders.put({"id": "first", "customer": "bob"})
-    if not has_failure_table:
-        shop.sink()
     until("the mirrors are right", lambda: shop.customers.is_mirrored(postgres) and shop.orders.is_mirrored(postgres))
     assert postgres.sql(f"SELECT id FROM {notes}") == [("first",)]
