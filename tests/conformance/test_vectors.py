@@ -4,7 +4,6 @@ from decimal import Decimal
 
 import pytest
 from botocore.exceptions import ClientError
-
 from dynamo import NOT_FOUND, VALIDATION, Raw, Table, av, item_of, plain, referred, refused, schema_of, unique, until
 
 LIMIT_EXCEEDED = "LimitExceededException"
