@@ -26,7 +26,7 @@ def test_moving_an_application(moto, node, tmp_path):
     variables = {"AWS_ENDPOINT_URL": moto, "WATERTABLE_ENDPOINT": node.address}
     replaced = {"--from aws": f"--from {moto}"}
     output = follow_guide("follow.md", "Move an application from AWS", tmp_path, replaced, **variables)
-    assert all(words in output for words in ("A comparison has found both tables equal", "create trigger Mails"))
+    assert all(words in output for words in ("has found the same items in both tables", "create trigger Mails"))
     assert node.db.describe_time_to_live(TableName="orders")["TimeToLiveDescription"]["AttributeName"] == "expires"
     node.db.put_item(TableName="orders", Item=items("b")[0])
     assert node.scan("orders") == items("a", "b")

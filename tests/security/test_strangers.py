@@ -132,6 +132,7 @@ def test_the_dynamodb_protocol_answers_nothing(cluster, keys, things, methods):
     members["TableCreationParameters"] = {it: members[it] for it in ("TableName", "KeySchema", "AttributeDefinitions", "BillingMode")}
     special = {
         "BatchGetItem": {"RequestItems": {TABLE: {"Keys": [KEY]}}},
+        "SearchVectors": {**of_table, "IndexName": "near", "SearchVector": [{"N": "1"}], "TopK": 1},
         "BatchWriteItem": {"RequestItems": {TABLE: [{"PutRequest": {"Item": KEY}}]}},
         "TransactGetItems": {"TransactItems": [{"Get": {**of_table, "Key": KEY}}]},
         "TransactWriteItems": {"TransactItems": [{"Put": {**of_table, "Item": KEY}}]},
