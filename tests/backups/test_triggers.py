@@ -337,7 +337,14 @@ def test_a_trigger_that_had_caught_up_before_the_archive_began_is_not_doubted(ne
     def has_caught_up():
         return all(shard.get("lagMillis") == 0 for shard in old.triggers()["verify"]["shards"])
 
-    until("the trigger has caught up", has_caught_up)
+    # A trigger stores its progress up to a second after a call. Until then, a restart repeats the call.
+    def has_stored_its_progress():
+        function.forget_calls()
+        old.restart()
+        until("the trigger has caught up", has_caught_up)
+        return not function.received
+
+    until("the trigger has stored its progress", has_stored_its_progress)
     old.run("backup", "enable", "users")
     old.wait_until_archived()
     old.destroy()
