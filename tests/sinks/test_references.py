@@ -22,16 +22,34 @@ class Shop:
         self.sink()
         postgres.sql(f"ALTER TABLE {self.orders} ADD FOREIGN KEY (customer) REFERENCES {self.customers} {CASCADE}")
 
-    def sink(self, *flags):
-        return self.node.run("sink", *self.words, "--until-idle", *flags)
+    def sink(self, *flags, code=0):
+        return self.node.run("sink", *self.words, "--until-idle", *flags, code=code)
+
+    def add_note(self):
+        """Makes a table of the user's own, whose only row refers to the first order."""
+        self.notes = new_name()
+        self.postgres.sql(f"CREATE TABLE {self.notes} (id text REFERENCES {self.orders} {CASCADE})")
+        self.postgres.sql(f"INSERT INTO {self.notes} VALUES ('first')")
+
+    def has_note(self):
+        return self.postgres.sql(f"SELECT id FROM {self.notes}") == [("first",)]
+
+    def is_mirrored(self):
+        return self.customers.is_mirrored(self.postgres) and self.orders.is_mirrored(self.postgres)
+
+    def delete_more_than_is_held_back(self):
+        """Deletes 36 MB of keys, so that more than 16 MiB of them come before the sink's last step."""
+        keys = [{"id": {"S": str(number).ljust(2000, "k")}} for number in range(18_000)]
+        for at in range(0, len(keys), 25):
+            for kind, member in ("PutRequest", "Item"), ("DeleteRequest", "Key"):
+                requests = {self.customers.name: [{kind: {member: key}} for key in keys[at : at + 25]]}
+                assert not self.node.db.batch_write_item(RequestItems=requests)["UnprocessedItems"]
 
 
 @pytest.mark.parametrize("is_new_copy", [False, True])
 def test_a_deletion_does_not_cascade_along_a_reference_that_has_changed(node, postgres, is_new_copy):
     shop = Shop(node, postgres)
-    notes = new_name()
-    postgres.sql(f"CREATE TABLE {notes} (id text REFERENCES {shop.orders} {CASCADE})")
-    postgres.sql(f"INSERT INTO {notes} VALUES ('first')")
+    shop.add_note()
     with shop.orders.gap() if is_new_copy else contextlib.nullcontext():
         shop.orders.put({"id": "first", "customer": "bob"})
     shop.customers.delete(id="ann")
@@ -39,7 +57,7 @@ def test_a_deletion_does_not_cascade_along_a_reference_that_has_changed(node, po
     shop.sink()
     assert shop.customers.is_mirrored(postgres)
     assert shop.orders.is_mirrored(postgres)
-    assert postgres.sql(f"SELECT id FROM {notes}") == [("first",)]
+    assert shop.has_note()
 
 
 def test_a_retry_that_violates_a_reference_does_not_stop_the_sink(node, postgres):
@@ -58,9 +76,7 @@ def test_a_retry_that_violates_a_reference_does_not_stop_the_sink(node, postgres
 
 def test_a_sink_waits_for_the_customer_of_an_order_and_deletes_nothing_meanwhile(node, postgres, start):
     shop = Shop(node, postgres)
-    notes = new_name()
-    postgres.sql(f"CREATE TABLE {notes} (id text REFERENCES {shop.orders} {CASCADE})")
-    postgres.sql(f"INSERT INTO {notes} VALUES ('first')")
+    shop.add_note()
     shop.orders.put({"id": "first", "customer": "cy"})
     shop.customers.delete(id="ann")
     assert "foreign key" in node.run("sink", *shop.words, "--until-idle", *shop.orders.on_failure, code=1)
@@ -71,7 +87,7 @@ def test_a_sink_waits_for_the_customer_of_an_order_and_deletes_nothing_meanwhile
     sink.reaches("FOLLOWING")
     assert shop.customers.is_mirrored(postgres)
     assert shop.orders.is_mirrored(postgres)
-    assert postgres.sql(f"SELECT id FROM {notes}") == [("first",)]
+    assert shop.has_note()
     assert [table["changes"] for table in sink.reports()[-1]["tables"]] == [2, 1], "repeated writes count once"
 
 
@@ -103,13 +119,51 @@ def test_a_comparison_refuses_the_name_of_another_mirror(node, postgres):
 
 def test_no_deletion_cascades_through_the_outdated_row_of_a_refused_item(node, postgres, start):
     shop = Shop(node, postgres)
-    notes = new_name()
-    postgres.sql(f"CREATE TABLE {notes} (id text REFERENCES {shop.orders} {CASCADE})")
-    postgres.sql(f"INSERT INTO {notes} VALUES ('first')")
+    shop.add_note()
     shop.orders.put({"id": "first", "customer": "bob", "note": "PostgreSQL refuses \0"})
     shop.customers.delete(id="ann")
 
+    assert "NO ACTION" in shop.sink(*shop.orders.on_failure, code=1)
     problem_with(start([node], *shop.words, *shop.orders.on_failure), "until the item is corrected")
     shop.orders.put({"id": "first", "customer": "bob"})
-    until("the mirrors are right", lambda: shop.customers.is_mirrored(postgres) and shop.orders.is_mirrored(postgres))
-    assert postgres.sql(f"SELECT id FROM {notes}") == [("first",)]
+    until("the mirrors are right", shop.is_mirrored)
+    assert shop.has_note()
+
+
+def test_deletions_that_cannot_be_held_back_are_left_to_a_new_copy(node, postgres):
+    shop = Shop(node, postgres)
+    shop.add_note()
+    shop.orders.put({"id": "first", "customer": "bob", "note": "PostgreSQL refuses \0"})
+    shop.customers.delete(id="ann")
+    shop.delete_more_than_is_held_back()
+    assert "until the item is corrected" in shop.sink(*shop.orders.on_failure, code=1)
+
+    shop.orders.put({"id": "first", "customer": "bob"})
+    assert "1 item copied" in shop.sink()
+    assert shop.is_mirrored()
+    assert shop.has_note()
+
+
+@pytest.mark.parametrize("has_failure_table", [False, True])
+def test_deleting_a_refused_item_lets_the_sink_go_on(node, postgres, has_failure_table):
+    shop = Shop(node, postgres)
+    shop.add_note()
+    shop.orders.put({"id": "second", "customer": "bob"})
+    shop.sink()
+    # So much that the sink cannot merge all these changes with the deletion.
+    for number in range(100):
+        shop.orders.put({"id": "second", "customer": "bob", "note": f"\0{number}{'x' * 350_000}"})
+    shop.orders.delete(id="second")
+
+    shop.sink(*(shop.orders.on_failure if has_failure_table else []))
+    assert shop.is_mirrored()
+    assert shop.has_note()
+
+
+def test_a_refused_item_without_a_row_is_set_aside_despite_cascades(node, postgres):
+    shop = Shop(node, postgres)
+    shop.add_note()
+    shop.orders.put({"id": "new", "customer": "bob", "note": "PostgreSQL refuses \0"}, {"id": "bad key \0"})
+
+    shop.sink(*shop.orders.on_failure)
+    assert shop.orders.failed_ids() == ["bad key \0", "new"]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::change::{Change, Key};
 
-/// Beyond this many bytes, the deletions are written although their transaction goes on.
+/// Beyond this many bytes, the deletions cannot wait for the end of their transaction.
 const BYTES_MAX: usize = 16 << 20;
 
 /// The deletions of one mirror that are not written yet.

@@ -18,6 +18,7 @@
 
 mod address;
 mod buffer;
+mod cascades;
 mod change;
 mod definition;
 mod deletions;

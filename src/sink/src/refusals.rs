@@ -74,6 +74,12 @@ impl Refusals {
         }
     }
 
+    /// Drops the refused changes of a key, because a deletion has replaced them.
+    pub(crate) fn forget(&mut self, key: &Key) {
+        assert!(self.is_mirror, "only in a mirror does a change replace the earlier ones");
+        self.held.remove(key);
+    }
+
     /// How many different items were refused in a row.
     pub(crate) fn streak(&self) -> usize {
         self.streak.len()

@@ -45,6 +45,7 @@ enum Break {
     End(SessionEnd),
     Gap(usize),
     Emptied(usize),
+    NeedsCopy { table: usize, cause: String },
     Failed(Error),
 }
 
@@ -342,6 +343,7 @@ impl Session<'_> {
                 return Err(gap_in_messages(&self.tables[at]));
             }
             Break::Gap(at) => (at, missed(&self.tables[at])),
+            Break::NeedsCopy { table, cause } => (table, cause),
             Break::Emptied(at) => {
                 (at, format!("somebody has emptied the mirror of table {}", self.tables[at].name))
             }
@@ -445,6 +447,7 @@ impl Session<'_> {
             };
             match executed {
                 Executed::Emptied(table) => return Ok(Break::Emptied(table)),
+                Executed::NeedsCopy { table, cause } => return Ok(Break::NeedsCopy { table, cause }),
                 Executed::Refusing(why) => return Ok(Break::End(SessionEnd::Refusing(why))),
                 Executed::Committed if is_caught_up => {
                     if let Some(end) = self.on_caught_up(saved, writer).await? {

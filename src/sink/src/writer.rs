@@ -12,6 +12,7 @@ use watertable_core::model::TableName;
 use crate::{
     Error, Kind, Options, Phase, Status,
     buffer::{Checkpoint, Step},
+    cascades,
     change::{Change, Key},
     deletions::Deletions,
     destination::{Destination, Written},
@@ -39,6 +40,11 @@ pub(crate) enum Executed {
     Deferred,
     /// Somebody has emptied the mirror of this table.
     Emptied(usize),
+    /// The mirror of this table cannot be brought up to date by its changes.
+    NeedsCopy {
+        table: usize,
+        cause: String,
+    },
     /// The destination refuses all items of a table, for this reason.
     Refusing(String),
 }
@@ -113,13 +119,20 @@ impl<'a> Writer<'a> {
         for (table, changes) in changes.into_iter().enumerate() {
             self.write_all(table, changes).await?;
         }
-        let endangered = self.endangered_table().await?;
-        let are_deletions_due = commit.is_some() || self.holds_too_much();
-        if (are_deletions_due && endangered.is_none()) || self.deletions.iter().any(Deletions::is_full) {
-            for table in 0..self.progress.len() {
-                let deletions = self.deletions[table].take();
-                self.write_judged(table, &deletions).await?;
+        let endangered = cascades::find_endangered_row(self.destination, &self.refusals).await?;
+        let are_deletions_due = (commit.is_some() || self.holds_too_much()) && endangered.is_none();
+        for table in 0..self.progress.len() {
+            let is_early = !are_deletions_due;
+            if is_early && !self.deletions[table].is_full() {
+                continue;
             }
+            if is_early
+                && cascades::may_pass_through_mirror(self.destination, table, self.progress.len()).await?
+            {
+                return self.leave_deletions_to_copy(table);
+            }
+            let deletions = self.deletions[table].take();
+            self.write_judged(table, &deletions).await?;
         }
         let must_decide = is_caught_up || self.holds_too_much();
         let options = self.options;
@@ -129,9 +142,14 @@ impl<'a> Writer<'a> {
                 return Ok(Executed::Refusing(self.explain_streak(table)));
             }
             (Some(_), Some(_)) => {}
-            (Some(_), None) if let Some(table) = endangered => {
+            (Some(_), None) if let Some((table, key)) = endangered => {
                 if must_decide {
-                    return Ok(Executed::Refusing(self.explain_danger(table)));
+                    let why = self.explain_danger(table, &key);
+                    return if options.until_idle {
+                        Err(Error::Stopped(why))
+                    } else {
+                        Ok(Executed::Refusing(why))
+                    };
                 }
             }
             (Some(failure_table), None) => self.set_aside(failure_table).await?,
@@ -170,6 +188,10 @@ impl<'a> Writer<'a> {
             changes.iter().for_each(|change| page.on_superseded(&change.key));
         }
         if self.options.address.kind.is_transactional() {
+            // A deletion replaces a refused change at once. Otherwise each of the two would wait for the other.
+            for deletion in changes.iter().filter(|change| change.body.is_none()) {
+                self.refusals[table].forget(&deletion.key);
+            }
             changes = self.deletions[table].hold_back(changes);
         }
         self.write_judged(table, &changes).await?;
@@ -178,6 +200,24 @@ impl<'a> Writer<'a> {
             status.tables[table].add(Count::Changes, count - copied);
         });
         Ok(())
+    }
+
+    /// For deletions that can neither wait in memory nor be written yet. A new copy needs no memory for them, because it deletes
+    /// the rows that it has not brought, after all other writes.
+    fn leave_deletions_to_copy(&self, table: usize) -> Result<Executed, Error> {
+        let progress = &self.progress[table];
+        let cause = format!(
+            "table {} has more deletions than the sink can hold back, and they could cascade through another mirror",
+            progress.table.name
+        );
+        let is_being_copied = progress.resolved_ms.is_none();
+        if is_being_copied {
+            return Err(Error::Stopped(format!(
+                "{cause}. These deletions came during a copy. Start again when fewer items are being deleted, or give the \
+                 foreign keys between mirrors ON DELETE NO ACTION"
+            )));
+        }
+        Ok(Executed::NeedsCopy { table, cause })
     }
 
     /// Writes changes whose refusals tell whether the destination is broken.
@@ -260,29 +300,16 @@ impl<'a> Writer<'a> {
         )
     }
 
-    /// A table with a refused change whose outdated row a deletion elsewhere could cascade to, and on to the rows that refer to it.
-    /// No retry would bring those back. So such a change is not set aside, and deletions wait until the item is corrected.
-    async fn endangered_table(&self) -> Result<Option<usize>, Error> {
-        for (table, refusals) in self.refusals.iter().enumerate() {
-            if refusals.held().any(|held| held.change.body.is_some())
-                && self.destination.deletions_cascade_to(table).await?
-                && self.destination.has_dependent_rows(table).await?
-            {
-                return Ok(Some(table));
-            }
-        }
-        Ok(None)
-    }
-
-    fn explain_danger(&self, table: usize) -> String {
+    fn explain_danger(&self, table: usize, key: &Key) -> String {
         let definition = &self.progress[table].table;
-        let Held { change, cause } =
-            self.refusals[table].held().last().expect("an endangered table has a refused change");
+        let held = self.refusals[table].held().find(|held| held.change.key == *key);
+        let cause = held.map_or("", |held| &held.cause);
         format!(
-            "{} refuses the item {} of table {}, and the sink waits until the item is corrected. A deletion could otherwise \
-             cascade to its outdated row, and on to the rows that refer to it. The error: {cause}",
+            "{} refuses the item {} of table {}, and the sink cannot go on until the item is corrected or deleted. A deletion \
+             could otherwise cascade to the item's outdated row, and on to the rows that refer to that row. To have such items \
+             set aside, give the mirror's foreign keys ON DELETE NO ACTION. The error: {cause}",
             self.options.address,
-            change.key.show(&definition.key),
+            key.show(&definition.key),
             definition.name,
         )
     }

@@ -286,7 +286,7 @@ impl Destination for Postgres<'_> {
     }
 
     async fn existing(&self, table: usize, keys: &[Key]) -> Result<Vec<Key>, Error> {
-        let [partition, sort] = key_arrays(keys.iter());
+        let [partition, sort] = key_arrays(keys.iter().filter(|key| is_storable(key)));
         let no_items = Vec::<&str>::new();
         let rows = self
             .connection
