@@ -1,6 +1,7 @@
 """Clusters that lose acknowledged changes, and go on after `watertable recover`."""
 
 import contextlib
+import json
 
 from harness.nodes import until
 from harness.served import STREAM, Served, items, run
@@ -76,7 +77,7 @@ class ClusterLoss(Loss):
     node_count = 3
 
     def continue_with_survivor(self):
-        run("recover", "--data", self.survivor.data, "--yes")
+        self.report = json.loads(run("recover", "--data", self.survivor.data, "--yes", "--output", "json"))
         self.survivor.again().start()
 
 
@@ -90,4 +91,4 @@ class PartitionLoss(Loss):
         self.survivor.wait(self.survivor.is_healthy)
         recover = ["recover", "--partition", self.partition["group"]]
         until("the survivor can continue", lambda: "continue" in self.survivor.attempt(*recover).stdout)
-        self.survivor.run(*recover, "--yes")
+        self.report = self.survivor.json(*recover, "--yes")

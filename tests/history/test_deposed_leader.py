@@ -57,6 +57,7 @@ def test_a_position_among_the_unconfirmed_writes_is_refused(kind, tmp_path):
         after_election = loss.node.streams.get_records(ShardIterator=after_kept)["NextShardIterator"]
 
         loss.recover()
+        assert "can miss its last change" in loss.report["warnings"][0]
         loss.node.db.put_item(TableName=loss.table, Item=items("new")[0])
         unknown = [id for id in loss.ids() if id.startswith("unknown")]
         assert unknown, "the old leader has logged no write"

@@ -88,6 +88,10 @@ pub(crate) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     global.output.print(to_json(&survey, Some(&cluster_id)), &line)
 }
 
+/// No node can tell whether this has happened, so each recovery that goes on with one of several replicas says it.
+const MISSED_CHANGE_WARNING: &str = "If the surviving node crashed under writes and the others went on without it, readers of \
+    streams can miss its last change in each partition. In that case, rebuild every copy of the tables from their items.";
+
 async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> Result<(), Error> {
     let recovery = global.client()?.recover_partition(group, is_confirmed).await?;
     let lost: Vec<String> = recovery.lost.iter().map(ToString::to_string).collect();
@@ -105,11 +109,13 @@ async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> R
         recovery.table_name,
         lost.join(", ")
     );
+    let warnings = Vec::from_iter(recovery.survivor.is_some().then_some(MISSED_CHANGE_WARNING));
+    let text = [&[line.as_str()], warnings.as_slice()].concat().join(" ");
     let document = json!({
-        "group": group, "tableName": recovery.table_name, "survivor": recovery.survivor,
+        "warnings": warnings, "group": group, "tableName": recovery.table_name, "survivor": recovery.survivor,
         "lastIndex": recovery.last_index, "lost": recovery.lost, "recovered": is_confirmed,
     });
-    global.output.print(document, &line)?;
+    global.output.print(document, &text)?;
     let advice = "no data was changed. To recover the partition, make sure that the lost nodes are not running, and run \
                   the same command with --yes";
     is_confirmed.then_some(()).ok_or_else(|| Error::Invalid(advice.to_owned()))
@@ -152,10 +158,7 @@ fn show(survey: &Survey) -> Result<(), Error> {
         ))?;
     }
     if !others.is_empty() {
-        print_line(
-            "If this node crashed under writes and the others went on without it, readers of streams can miss its last \
-             change in each partition. Then rebuild every copy of the tables from their items.",
-        )?;
+        print_line(MISSED_CHANGE_WARNING)?;
     }
     print_line("Global indexes are rebuilt when the node starts.")?;
     show_transactions(&survey.transactions)?;
@@ -214,7 +217,9 @@ fn to_json(survey: &Survey, recovered: Option<&str>) -> serde_json::Value {
             "newestChangeMs": table.newest_ms, "completeUntilMs": table.complete_until_ms,
         })
     });
+    let has_others = !survey.others.is_empty();
     json!({
+        "warnings": Vec::from_iter(has_others.then_some(MISSED_CHANGE_WARNING)),
         "node": survey.node.0, "cluster": survey.cluster_id, "newCluster": recovered,
         "lostNodes": survey.others.iter().map(|(node, _)| node.0).collect::<Vec<_>>(),
         "tables": tables.collect::<Vec<_>>(), "transactions": transactions_json(&survey.transactions),
