@@ -122,3 +122,13 @@ def test_an_error_keeps_its_exit_code_if_nobody_reads_it(node):
     command = [PROGRAM, "table", "describe", "absent", "--endpoint", node.address]
     with os.fdopen(writer) as closed:
         assert subprocess.run(command, stderr=closed).returncode == 1
+
+
+def test_a_question_that_nobody_can_read_is_declined(node):
+    node.run("table", "create", "questioned", "--key", "id:S", "--stream", "NEW_IMAGE")
+    node.run("stream", "disable", "questioned")
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [PROGRAM, "stream", "discard", "questioned", "--endpoint", node.address]
+    with os.fdopen(writer) as closed:
+        assert subprocess.run(command, input=b"y\n", stderr=closed).returncode == 1

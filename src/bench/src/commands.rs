@@ -5,6 +5,7 @@
 use futures::{FutureExt, future::LocalBoxFuture};
 use watertable_client::{Client, NewTable, Options, StreamViewType, Table};
 use watertable_core::model::{KeySchema, KeyType, TableName, limits::PAGE_BYTES_MAX};
+use watertable_terminal::eprintln;
 
 use super::{
     Error, Global,

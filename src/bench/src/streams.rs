@@ -12,6 +12,7 @@ use watertable_client::{
     self as client, Client, Consumed, ConsumerStart, OpenConsumer, Start, Stream, Subscription, Table,
 };
 use watertable_core::model::AttributeValue;
+use watertable_terminal::eprintln;
 use watertable_wire::rpc::wire::v1;
 
 use super::{

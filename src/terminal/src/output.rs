@@ -93,7 +93,10 @@ pub fn print_lines(text: &str) -> io::Result<()> {
 
 /// Asks the user, on standard error, whether to go on.
 pub fn confirm(question: &str) -> io::Result<bool> {
-    eprint!("{}\nGo on? [y/N] ", escape_lines(question));
+    if write!(io::stderr(), "{}\nGo on? [y/N] ", escape_lines(question)).is_err() {
+        // Nobody can agree to a question that was not shown.
+        return Ok(false);
+    }
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
