@@ -108,7 +108,7 @@ impl Sheet {
         let is_repeated = self.header.is_repeated_in(row).unwrap_or(true);
         self.empty_key(reader, row).is_none()
             && !is_repeated
-            && !self.totals.may_be_in(row)
+            && (reader.options.keep_totals || !self.totals.may_be_in(row))
             && !footer::is_note(row, self.header.headings.len())
             && self.fault(row, reader).is_none()
     }

@@ -136,7 +136,7 @@ pub(super) enum Command {
     ///
     /// The program reads one event per line from standard input, and answers each with one line on standard output. If it
     /// ends, the event has failed: it is started again.
-    #[command(after_help = "Example:\n  watertable trigger dev --table airports -- ./handler.py")]
+    #[command(after_help = "Example:\n  watertable trigger dev airports -- ./handler.py")]
     Dev(dev::Arguments),
 }
 

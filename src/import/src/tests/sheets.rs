@@ -327,6 +327,8 @@ fn notes_and_totals_below_a_table_are_left_out() {
     let company = "id,rank\nShell,1\nBP,2\nTotal,3\nEni,9";
     read(company).says("unless --keep-totals");
     assert_eq!(read_with(company, &Options { keep_totals: true, ..options() }).items.len(), 4);
+    read_with("id,zip\nBP,2022\nTotal,03033", &Options { keep_totals: true, ..options() })
+        .has("{\"id\":\"BP\",\"zip\":\"2022\"}\n{\"id\":\"Total\",\"zip\":\"03033\"}");
     read("id,n,share\na,2,\nTotal,2,100 %").has(one).says("line 3 has the totals");
     read("id,n\na,2\n\nb,").has(&format!("{one}\n{{\"id\":\"b\"}}"));
     read("id,n\n\nRio de Janeiro,\na,2").has(&format!("{{\"id\":\"Rio de Janeiro\"}}\n{one}"));
