@@ -37,7 +37,9 @@ async function main(): Promise<void> {
     }
     const misnamed = { names: {}, conditionExpression: "attribute_not_exists(id)" };
     const refused = await orders.put(order, misnamed).catch((error) => error.name);
-    const results = [found?.cents, aborted, refused, sum];
+    const reversed = { names: {}, ScanIndexForward: false };
+    const unordered = await orders.get({ id: order.id }, reversed).catch((error) => error.name);
+    const results = [found?.cents, aborted, refused, unordered, sum];
     console.log(JSON.stringify([...results, `${exact}`, typeof Cluster, ItemsDefinition.name]));
     client.close();
 }
@@ -76,7 +78,7 @@ def test_typescript_compiles_and_runs_with_each_kind_of_module(project, node, so
     (project / source).write_text(PROGRAM)
     call(project / "node_modules/.bin/tsc", "--strict", "--target", "es2022", "--module", module, source, cwd=project)
     printed = json.loads(call("node", output, node.address, module, cwd=project))
-    assert printed == [5, "AbortError", "TypeError", "TypeError", "0.1000000000000000000001", "function", "Items"]
+    assert printed == [5, "AbortError", *["TypeError"] * 3, "0.1000000000000000000001", "function", "Items"]
 
 
 def test_the_wheel_has_the_client_and_its_generated_code(dist, node, tmp_path):

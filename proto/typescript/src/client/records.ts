@@ -113,9 +113,14 @@ interface ExpressionMembers {
 
 /** Plain JavaScript gets no warning of an unknown option, and a write without its condition would overwrite the item. */
 export function refuseAwsOptions(options: object): void {
-    const name = Object.keys(options).find((key) => /expression|^indexName$/i.test(key));
-    if (name) {
-        throw new TypeError(`${name} is no option here: use condition, filter, projection, index, names or values`);
+    for (const [name, value] of Object.entries(options)) {
+        // Options whose absence changes no result stay allowed, because programs that pass them work.
+        const changesResult = /expression|^indexName$|^exclusiveStartKey$/i.test(name) && value !== undefined;
+        const reversesOrder = /^scanIndexForward$/i.test(name) && value === false;
+        if (changesResult || reversesOrder) {
+            const known = "condition, filter, projection, index, after, descending, names or values";
+            throw new TypeError(`${name} is no option here: use ${known}`);
+        }
     }
 }
 
