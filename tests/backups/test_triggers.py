@@ -231,6 +231,8 @@ def test_an_undelete_brings_back_the_trigger(site, function):
     site.run("restore", "users", "--with-triggers")
     trigger = site.triggers()["verify"]
     assert (trigger["enabled"], trigger["tableDeleted"]) == (False, False)
+    # The predecessor would deliver its old changes beside the new ones.
+    assert [trigger["enabled"] for trigger in site.json("trigger", "list") if trigger["tableDeleted"]] == [False]
     site.sign_up(NEW)
     changes += site.stream()
     function.is_down = False

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A restored trigger is paused, so a rehearsal calls no function.
 //! - A restored reader starts at the beginning of the new stream, where the restore has logged what was still due for it.
-//! - Nothing that exists is replaced. A trigger or a key whose name is taken gets another name.
+//! - Nothing that is in use is replaced. A trigger or a key whose name is taken gets another name.
+//! - The trigger of a deleted table stops when that table and the trigger are restored, so the function gets changes in order.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ pub struct RestoredReaders {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
     pub ticket: DueTicket,
-    /// Whether changes had expired before the reader got them.
+    /// Whether the reader must be told that it has missed changes.
     pub has_gap: bool,
     /// If its copy of the table was not complete, the copy begins again. This is a trigger's [`CopyProgress::salt`].
     pub copy_salt: Option<u64>,
@@ -172,6 +173,9 @@ impl Catalog {
                 if resumption.has_gap {
                     trigger.note_loss(now_ms);
                 }
+                for predecessor in self.predecessors(&trigger) {
+                    service.notes.extend(self.retire_predecessor(predecessor, now_ms));
+                }
                 service.notes.extend(self.settle_name(&mut trigger));
                 service.triggers.push(trigger.name_or_id());
                 self.triggers.insert(trigger.id, trigger);
@@ -207,29 +211,47 @@ impl Catalog {
         }
     }
 
-    /// Makes sure that no other trigger has the name of a restored one. Returns what the operator should know about that.
-    fn settle_name(&mut self, trigger: &mut Trigger) -> Option<String> {
-        let name = trigger.name()?.to_owned();
-        let other = self.triggers.values().find(|other| other.name() == Some(&name))?;
+    /// The triggers that a restored one takes over from: earlier forms of it, on deleted tables with the name of its table.
+    fn predecessors(&self, restored: &Trigger) -> Vec<TriggerId> {
         let table_name = |trigger: &Trigger| self.tables.get(&trigger.table).map(|table| &table.name);
-        let is_predecessor = self.has_lost_table(other) && table_name(other) == table_name(trigger);
-        if !is_predecessor {
-            let new_name =
-                free_name(&name, |name| self.triggers.values().any(|other| other.name() == Some(name)));
-            trigger.tags.insert(NAME_TAG.to_owned(), new_name.clone());
-            return Some(format!("trigger {name} is restored as {new_name}, because its name is taken"));
-        }
-        let other_id = other.id;
-        let has_finished =
-            self.tables.get(&other.table).is_none_or(|table| other.readable_shards(table).is_empty());
+        let is_predecessor = |other: &&Trigger| {
+            let has_same_name = other.name().is_some() && other.name() == restored.name();
+            let is_earlier_form = has_same_name || restored.former_ids.contains(&other.id);
+            is_earlier_form && self.has_lost_table(other) && table_name(other) == table_name(restored)
+        };
+        self.triggers.values().filter(is_predecessor).map(|other| other.id).collect()
+    }
+
+    /// Removes a predecessor that has finished its stream. Any other is paused, and loses its name. Returns what the operator
+    /// should know about that.
+    fn retire_predecessor(&mut self, id: TriggerId, now_ms: u64) -> Option<String> {
+        let predecessor = self.triggers.get(&id)?;
+        let table = self.tables.get(&predecessor.table);
+        let has_finished = table.is_none_or(|table| predecessor.readable_shards(table).is_empty());
         if has_finished {
-            self.triggers.remove(&other_id);
+            self.triggers.remove(&id);
             return None;
         }
-        self.triggers.get_mut(&other_id)?.tags.remove(NAME_TAG);
+        let predecessor = self.triggers.get_mut(&id)?;
+        let former_name = predecessor.name_or_id();
+        predecessor.tags.remove(NAME_TAG);
+        // If both triggers ran, the function could get an old change of an item after a new one.
+        predecessor.enabled = false;
+        predecessor.updated_ms = now_ms;
+        predecessor.revision += 1;
         Some(format!(
-            "the former trigger {name} has not finished the stream of the deleted table, and is now called {other_id}"
+            "the former trigger {former_name} has not finished the stream of the deleted table. It is paused, so that no old change \
+             follows a new one. Remove it with `watertable trigger delete {id}`"
         ))
+    }
+
+    /// Renames a restored trigger if another trigger has its name. Returns what the operator should know about that.
+    fn settle_name(&self, trigger: &mut Trigger) -> Option<String> {
+        let is_taken = |name: &str| self.triggers.values().any(|other| other.name() == Some(name));
+        let name = trigger.name().filter(|name| is_taken(name))?.to_owned();
+        let new_name = free_name(&name, is_taken);
+        trigger.tags.insert(NAME_TAG.to_owned(), new_name.clone());
+        Some(format!("trigger {name} is restored as {new_name}, because its name is taken"))
     }
 
     /// Adds the access keys that do not exist here, unless they were restored before.

@@ -149,15 +149,29 @@ fn a_trigger_in_use_keeps_its_id_and_its_name() {
 }
 
 #[test]
-fn the_trigger_of_a_deleted_table_gives_its_name_to_its_successor() {
+fn the_trigger_of_a_deleted_table_is_paused_and_gives_its_name_to_its_successor() {
+    let unnamed = Trigger { tags: BTreeMap::new(), ..former_trigger() };
+    for predecessor in [former_trigger(), unnamed] {
+        let mut catalog = restoring();
+        catalog.triggers.insert(FORMER_ID, predecessor);
+        let name = catalog.tables[&TARGET].name.clone();
+        let source = catalog.tables.get_mut(&SOURCE).unwrap();
+        (source.name, source.deleted_ms) = (name, Some(450));
+        restore(&mut catalog, RESUMPTION);
+        assert_eq!(restored_trigger(&catalog).name(), Some("verify"));
+        let predecessor = &catalog.triggers[&FORMER_ID];
+        assert_eq!((predecessor.name(), predecessor.enabled), (None, false));
+        assert!(predecessor.revision > former_trigger().revision, "its deliveries must notice the pause");
+    }
+}
+
+#[test]
+fn the_trigger_of_a_deleted_table_goes_on_if_the_restored_table_has_another_name() {
     let mut catalog = restoring();
     catalog.triggers.insert(FORMER_ID, former_trigger());
-    let name = catalog.tables[&TARGET].name.clone();
-    let source = catalog.tables.get_mut(&SOURCE).unwrap();
-    (source.name, source.deleted_ms) = (name, Some(450));
+    catalog.tables.get_mut(&SOURCE).unwrap().deleted_ms = Some(450);
     restore(&mut catalog, RESUMPTION);
-    assert_eq!(restored_trigger(&catalog).name(), Some("verify"));
-    assert_eq!(catalog.triggers[&FORMER_ID].name(), None, "it still delivers the rest of the old stream");
+    assert_eq!(catalog.triggers[&FORMER_ID], former_trigger());
 }
 
 #[test]
