@@ -17,6 +17,10 @@ def read(site, consumer):
     return site.read("consumer", "read", "users", consumer)
 
 
+def copied_users(lines):
+    return sorted(line["copied"]["id"] for line in lines if "copied" in line)
+
+
 def count_changes(site):
     """Counts each user's changes in the table `counts`, in transactions that also acknowledge the changes."""
 
@@ -96,6 +100,53 @@ def test_a_consumer_with_transactions_counts_each_change_exactly_once(new_site):
     rewound.run("restore", "--all", "--with-triggers", "--from", source, "--time", earlier)
     assert rewound.users("counts") == READ
     assert count_changes(rewound) == dict.fromkeys(READ + UNREAD, 1)
+
+
+def assert_gap(site, consumer):
+    with Client(site.address) as client, pytest.raises(errors.Gap):
+        client.table("users").process(consumer, lambda _: None, until_idle=True)
+
+
+def test_a_consumer_is_still_told_that_the_stream_was_off(new_site):
+    old = new_site()
+    old.create_users()
+    assert read(old, "index") == []
+    old.run("stream", "disable", "users")
+    old.sign_up(UNREAD)
+    old.run("stream", "enable", "users")
+    old.sign_up(NEW)
+    old.destroy()
+
+    new = new_site()
+    assert "consumer index has a gap: the stream was off" in new.run("restore", "--all", "--with-triggers")
+    assert_gap(new, "index")
+
+
+def test_a_consumer_is_told_that_a_backup_lacks_its_due_changes(new_site):
+    site = new_site()
+    site.run("table", "create", "users", "--key", "id:S", "--stream", "NEW_IMAGE")
+    assert read(site, "index") == []
+    site.sign_up(UNREAD)
+    site.run("backup", "create", "users", "nightly")
+    site.run("table", "delete", "users")
+
+    assert "consumer index may lack changes" in site.run("restore", "--backup", "nightly", "--with-triggers")
+    site.sign_up(NEW)
+    assert_gap(site, "index")
+
+
+def test_a_consumer_that_is_younger_than_the_point_in_time_gets_its_snapshot(new_site):
+    old = new_site()
+    old.create_users()
+    old.sign_up(READ)
+    earlier = now()
+    old.sign_up(UNREAD)
+    assert copied_users(old.read("consumer", "read", "users", "index", "--from", "snapshot")) == READ + UNREAD
+    old.destroy()
+
+    new = new_site()
+    new.run("restore", "--all", "--with-triggers", "--time", earlier)
+    assert copied_users(read(new, "index")) == READ
 
 
 def test_a_program_is_told_of_a_hole_in_the_archive(tmp_path):

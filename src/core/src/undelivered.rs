@@ -8,6 +8,7 @@
 //!
 //! Where the evidence leaves a doubt, a change counts as due. A reader then gets it twice, with the same event id.
 
+mod findings;
 mod reader;
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
@@ -19,7 +20,7 @@ use crate::{
     archive::entries_of,
     catalog::{
         ConsumerShard, ShardKey, ShardPosition, ShardProgress,
-        archive::{Archive, ArchivedShard, Readers, RestoredReaders, Resumption, Span},
+        archive::{Archive, ArchivedShard, Readers, RestoredReaders, Span},
     },
     model::{
         Corrupt,
@@ -103,8 +104,13 @@ fn add_forgotten_shards(archived: &mut Readers, scope: Scope, logs: &[ArchivedLo
         if archived.shards.contains_key(&key) {
             continue;
         }
-        let shard =
-            ArchivedShard { opened: 0, closed: None, parent: log.parent, reader_salt: key.group.0.into() };
+        let shard = ArchivedShard {
+            opened: 0,
+            closed: None,
+            parent: log.parent,
+            reader_salt: key.group.0.into(),
+            follows_pause: false,
+        };
         archived.shards.insert(key, shard);
         for trigger in archived.triggers.iter_mut().filter(|trigger| trigger.created_ms <= scope.time_ms) {
             trigger.shards.insert(key, ShardProgress { is_done: true, ..ShardProgress::default() });
@@ -333,21 +339,9 @@ impl Search {
             let positions: Vec<(ShardKey, Position)> = shards
                 .filter_map(|(key, shard)| Some((*key, reader.position(*key, shard, self.scope)?)))
                 .collect();
-            let resumption = Resumption {
-                ticket: DueTicket { attempt, slot },
-                has_gap: reader.has_missed_stream() || positions.iter().any(|(_, position)| position.has_gap),
-                copy_salt: positions.iter().find_map(|(_, position)| position.copy_salt),
-            };
-            if resumption.has_gap {
-                restored.notes.push(format!("{reader} has a gap: changes had expired before it got them"));
-            } else if let Some(why) = self.doubt(logs, &positions) {
-                restored.notes.push(format!("{reader} may lack changes: {why}"));
-            }
-            if resumption.copy_salt.is_some() {
-                restored.notes.push(format!(
-                    "{reader} had not finished its copy of the table, and begins the copy again"
-                ));
-            }
+            let findings = reader.findings(&positions, self.doubt(logs, &positions), self.scope);
+            restored.notes.extend(findings.notes().iter().map(|note| format!("{reader} {note}")));
+            let resumption = findings.resumption(DueTicket { attempt, slot });
             reader.add_to(&mut restored, resumption);
         }
         restored

@@ -88,7 +88,13 @@ impl Scene {
         let mut scene = Self::default();
         for group in groups {
             let parent = (*group == CHILD).then_some(PARENT);
-            let archived = ArchivedShard { opened: 0, closed: None, parent, reader_salt: group.0.into() };
+            let archived = ArchivedShard {
+                opened: 0,
+                closed: None,
+                parent,
+                reader_salt: group.0.into(),
+                follows_pause: false,
+            };
             scene.readers.shards.insert(shard(*group), archived);
             scene.logs.insert(*group, Vec::new());
         }
@@ -213,6 +219,11 @@ impl Scene {
         let of_reader =
             due.iter().filter(|change| change.is_for(DueTicket { attempt: ATTEMPT, slot }, ATTEMPT));
         of_reader.map(|change| char::from(*change.key.last().unwrap())).collect()
+    }
+
+    fn consumer_has_gap(&self) -> bool {
+        let (_, restored) = self.search();
+        restored.consumers[0].2.has_gap
     }
 
     fn notes(&self) -> String {
@@ -436,6 +447,63 @@ fn a_copy_begins_again_only_if_it_was_not_complete() {
     assert_eq!(copy_salt(&scene), Some(11));
     scene.deliver(PARENT, 960, &lanes(&[1]));
     assert_eq!(copy_salt(&scene), None);
+}
+
+#[test]
+fn a_copy_has_new_event_ids_if_changes_may_be_missing() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.trigger().shards.values_mut().for_each(|progress| progress.copy = Some(CopyProgress::new(11)));
+    scene.write(PARENT, 950, "ab");
+    scene.missing = 1;
+    let copy_salt = scene.search().1.triggers[0].1.copy_salt;
+    assert!(copy_salt.is_some_and(|salt| salt != 11), "{copy_salt:?}");
+    assert!(scene.notes().contains("may not have finished its copy"), "{}", scene.notes());
+}
+
+#[test]
+fn a_consumer_whose_copy_may_have_ended_after_the_moment_begins_it_again() {
+    let begins_copy = |start: ConsumerStart, created_ms: u64, has_checkpoint: bool| {
+        let mut scene = Scene::new(&[PARENT]);
+        scene.is_earlier = true;
+        let consumer = scene.consumer(2, ShardPosition::At(at(9)));
+        (consumer.start, consumer.created_ms) = (start, created_ms);
+        if has_checkpoint {
+            scene.store(PARENT, 960, consumer_checkpoint(PARENT, 1, 0));
+        }
+        scene.search().1.consumers[0].2.copy_salt.is_some()
+    };
+    assert!(begins_copy(ConsumerStart::Snapshot, MOMENT_MS + 1, false));
+    assert!(begins_copy(ConsumerStart::Snapshot, 950, false));
+    assert!(!begins_copy(ConsumerStart::Snapshot, 950, true));
+    assert!(!begins_copy(ConsumerStart::Latest, MOMENT_MS + 1, false));
+}
+
+#[test]
+fn a_consumer_that_may_lack_changes_reports_a_gap() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.consumer(1, ShardPosition::At(at(1)));
+    scene.write(PARENT, 950, "ab");
+    assert!(!scene.consumer_has_gap());
+    scene.missing = 1;
+    assert!(scene.consumer_has_gap());
+}
+
+#[test]
+fn a_consumer_keeps_the_gap_that_it_had_not_been_told_of() {
+    let mut scene = Scene::new(&[PARENT]);
+    scene.consumer(1, ShardPosition::At(Some(Cursor::AFTER_GAP)));
+    assert_eq!(scene.notes(), "consumer billing has a gap: changes had expired before it got them");
+
+    let mut scene = Scene::new(&[PARENT]);
+    scene.readers.shards.values_mut().for_each(|shard| shard.follows_pause = true);
+    scene.consumer(1, ShardPosition::At(at(1)));
+    scene.write(PARENT, 950, "ab");
+    assert!(!scene.consumer_has_gap(), "the pause was before the consumer's first stream");
+    scene.readers.consumers.get_mut(CONSUMER).unwrap().streams = Streams::Since(STREAM_MS - 1);
+    assert!(scene.consumer_has_gap());
+    assert_eq!(scene.notes(), "consumer billing has a gap: the stream was off for a time");
+    scene.store(PARENT, 960, consumer_checkpoint(PARENT, 2, 0));
+    assert!(!scene.consumer_has_gap(), "its first batch has told of the pause");
 }
 
 #[test]

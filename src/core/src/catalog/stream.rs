@@ -166,6 +166,18 @@ impl Table {
         self.streams.last()
     }
 
+    /// Whether the stream was off before a partition opened its shard, so that some changes may be in no record. Also true if
+    /// the previous stream is forgotten, because that one was closed long before.
+    pub fn was_off_before(&self, stream: &Stream, group: GroupId) -> bool {
+        let shard = stream.shards.get(&group);
+        if shard.is_some_and(|shard| shard.parent.is_some()) {
+            return false;
+        }
+        let previous = self.streams.iter().rfind(|previous| previous.stream_ms < stream.stream_ms);
+        let closed = previous.and_then(|previous| previous.shards.get(&group)?.closed);
+        closed.map(|closed| closed + 1) != shard.map(|shard| shard.opened)
+    }
+
     /// How long a record that was made at a time is kept for certain, ms, if the nodes keep records for `local_ms`.
     pub fn retention_of(&self, created_ms: u64, local_ms: u64) -> u64 {
         let is_only_local = self.archiving.long_since_ms.is_some_and(|since_ms| created_ms < since_ms);

@@ -34,6 +34,9 @@ impl Cursor {
     /// After every record of any shard.
     pub const END: Self = Self { index: u64::MAX, ordinal: 0 };
 
+    /// Before the beginning of any shard. A consumer at this cursor has missed records of the shard's ancestors.
+    pub const AFTER_GAP: Self = Self { index: 0, ordinal: 0 };
+
     /// The cursor at a sequence number.
     pub fn at(number: SequenceNumber) -> Self {
         Self { index: number.index, ordinal: number.ordinal }

@@ -5,7 +5,10 @@ use std::{
     fmt,
 };
 
-use super::Scope;
+use super::{
+    Scope,
+    findings::{Findings, Gap},
+};
 use crate::{
     catalog::{
         Consumer, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, ShardProgress, StartingPosition,
@@ -52,9 +55,11 @@ pub(super) struct Position {
     /// The first record that the reader is known to have waited for. A reader that starts with the oldest record has none.
     awaited: Option<Cursor>,
     /// See [`Resumption::copy_salt`].
-    pub copy_salt: Option<u64>,
-    /// Whether records had expired before the reader got them.
-    pub has_gap: bool,
+    copy_salt: Option<u64>,
+    /// The changes that the reader will not get, and that it had not been told of.
+    gap: Option<Gap>,
+    /// Whether the beginning of the shard stands in for a position that is not known any more.
+    is_unknown: bool,
 }
 
 impl Position {
@@ -125,8 +130,25 @@ impl Reader {
         ticket.is_some_and(|ticket| change.is_for(ticket, attempt))
     }
 
-    pub(super) fn has_missed_stream(&self) -> bool {
-        matches!(&self.kind, Kind::Consumer(_, consumer) if consumer.has_missed_stream)
+    /// Sums up its positions in the shards that it had not finished. `doubt`: see [`Findings::doubt`].
+    pub(super) fn findings(
+        &self,
+        positions: &[(ShardKey, Position)],
+        doubt: Option<String>,
+        scope: Scope,
+    ) -> Findings {
+        let gap = positions.iter().find_map(|(_, position)| position.gap);
+        let copy_salt = positions.iter().find_map(|(_, position)| position.copy_salt);
+        let Kind::Consumer(_, consumer) = &self.kind else {
+            return Findings { is_consumer: false, gap, doubt, copy_salt };
+        };
+        let has_unknown_position = positions.iter().any(|(_, position)| position.is_unknown);
+        Findings {
+            is_consumer: true,
+            gap: gap.or(consumer.has_missed_stream.then_some(Gap::Expired)),
+            doubt,
+            copy_salt: copy_salt.or(may_lack_copy(consumer, has_unknown_position, scope).then_some(0)),
+        }
     }
 
     pub(super) fn has_checkpoint(&self, shard: ShardKey) -> bool {
@@ -185,21 +207,35 @@ impl Reader {
         }
         let first = Cursor::after_entry(shard.opened);
         let since_ms = self.start_ms().max(key.stream_ms).saturating_sub(CLOCK_OFFSET_MS_MAX);
-        let unread =
-            Position { lanes: vec![first], since_ms, awaited: None, copy_salt: None, has_gap: false };
+        let unread = Position {
+            lanes: vec![first],
+            since_ms,
+            awaited: None,
+            copy_salt: None,
+            gap: None,
+            is_unknown: false,
+        };
         let checkpoint = self.checkpoints.get(&key);
         let mut position = match &self.kind {
             Kind::Trigger(trigger) => trigger_position(trigger.shards.get(&key)?, checkpoint, unread)?,
             Kind::Consumer(_, consumer) => {
                 // The restored tables have exactly the transactions up to the moment, and the chunks have all of them.
                 let trusts_manifest = scope.is_latest && !consumer.transactions;
-                consumer_position(consumer.shards.get(&key)?, checkpoint, unread, trusts_manifest)?
+                let mut position =
+                    consumer_position(consumer.shards.get(&key)?, checkpoint, unread, trusts_manifest)?;
+                // The first batch of such a shard would have told of the pause.
+                let is_later_stream =
+                    consumer.streams.first_ms() < key.stream_ms && key.stream_ms <= scope.stream_ms;
+                if shard.follows_pause && is_later_stream && position.slowest() == first {
+                    position.gap.get_or_insert(Gap::StreamWasOff);
+                }
+                position
             }
         };
         let expired =
             self.expired.get(&key).filter(|expired| expired.has_checkpoints || checkpoint.is_some());
-        if let Some((expired, awaited)) = expired.zip(position.awaited) {
-            position.has_gap |= awaited <= expired.cursor;
+        if expired.zip(position.awaited).is_some_and(|(expired, awaited)| awaited <= expired.cursor) {
+            position.gap = Some(Gap::Expired);
         }
         Some(position)
     }
@@ -245,7 +281,7 @@ fn trigger_position(
         lanes.push(first);
     }
     let copy_salt = progress.copy.as_ref().map(|copy| copy.salt);
-    Some(Position { lanes, since_ms: 0, awaited: progress.cursor(), copy_salt, has_gap: false })
+    Some(Position { lanes, since_ms: 0, awaited: progress.cursor(), copy_salt, gap: None, is_unknown: false })
 }
 
 /// The same for a consumer. The manifest has its position at the last change of owner, which the log may lack. But that
@@ -269,10 +305,21 @@ fn consumer_position(
     let awaited = position.cursor();
     let copy_salt = matches!(position, ShardPosition::Copying { .. }).then_some(0);
     let is_done = position.is_done();
-    let has_gap = ConsumerShard { position, ..listed.clone() }.owes_fork_gap();
+    let has_gap =
+        awaited == Some(Cursor::AFTER_GAP) || ConsumerShard { position, ..listed.clone() }.owes_fork_gap();
+    let gap = has_gap.then_some(Gap::Expired);
     if may_be_later {
-        return Some(Position { awaited, copy_salt, has_gap, ..unread });
+        return Some(Position { awaited, copy_salt, gap, is_unknown: true, ..unread });
     }
     let lanes = vec![awaited.unwrap_or(unread.slowest())];
-    (!is_done).then_some(Position { lanes, since_ms: 0, awaited, copy_salt, has_gap })
+    (!is_done).then_some(Position { lanes, since_ms: 0, awaited, copy_salt, gap, is_unknown: false })
+}
+
+/// Whether a consumer that started from a snapshot may have finished its copy only after the moment. The manifest then no longer
+/// shows the copy.
+fn may_lack_copy(consumer: &Consumer, has_unknown_position: bool, scope: Scope) -> bool {
+    let began_later = consumer.created_ms > scope.time_ms;
+    // An older consumer without a checkpoint may simply have had nothing to read.
+    let began_recently = consumer.created_ms > scope.horizon_ms();
+    consumer.start == ConsumerStart::Snapshot && (began_later || (has_unknown_position && began_recently))
 }

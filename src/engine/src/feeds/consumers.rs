@@ -28,13 +28,14 @@ use watertable_core::{
     delivery::Filter,
     expression::ast::Projection,
     model::{TableName, format, id::NodeId},
+    stream::Cursor,
     tree::CollectTree,
 };
 
 use self::{
     demand::Delivery,
     member::{ExclusiveStart, Member, MemberEvent, MemberRequest},
-    position::{AFTER_GAP, TablePosition},
+    position::TablePosition,
 };
 use super::{
     Error, Feeds, Lag, check_interval, is_at_risk, lock,
@@ -367,7 +368,8 @@ impl Feeds {
             return Err(Error::LostPosition);
         }
         // An exclusive member learns the table's timeline only by joining, and then makes a new copy.
-        let after_gap = streams.shards(table).map(|shard| (shard, ShardPosition::At(Some(AFTER_GAP))));
+        let after_gap =
+            streams.shards(table).map(|shard| (shard, ShardPosition::At(Some(Cursor::AFTER_GAP))));
         Ok((streams, after_gap.collect_tree()))
     }
 

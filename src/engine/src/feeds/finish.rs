@@ -16,7 +16,7 @@ use watertable_core::{
     stream::{Cursor, StreamArn},
 };
 
-use super::{Feeds, consumers::position::AFTER_GAP};
+use super::Feeds;
 use crate::node::{ShardRef, log_reader::PageRequest};
 
 /// How often to look for such shards, as a part of a table's retention, and at most.
@@ -67,7 +67,7 @@ fn owes_gap(table: &Table, consumer: &Consumer, shard: ShardKey, cursor: Option<
     let known = table.stream(shard.stream_ms).and_then(|stream| stream.shards.get(&shard.group));
     let is_unbegun =
         known.is_some_and(|it| it.parent.is_none() && cursor == Some(Cursor::after_entry(it.opened)));
-    cursor == Some(AFTER_GAP) || (is_unbegun && shard.stream_ms > consumer.streams.first_ms())
+    cursor == Some(Cursor::AFTER_GAP) || (is_unbegun && shard.stream_ms > consumer.streams.first_ms())
 }
 
 impl Feeds {

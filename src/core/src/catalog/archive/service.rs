@@ -71,6 +71,9 @@ pub struct ArchivedShard {
     pub parent: Option<GroupId>,
     /// See [`Catalog::reader_salt`].
     pub reader_salt: u128,
+    /// See [`Table::was_off_before`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_pause: bool,
 }
 
 impl Readers {
@@ -217,6 +220,7 @@ impl Catalog {
                     closed: shard.closed,
                     parent: table.parents.get(group).copied(),
                     reader_salt: self.reader_salt(*group),
+                    follows_pause: table.was_off_before(stream, *group),
                 };
                 readers.shards.insert(ShardKey { stream_ms: stream.stream_ms, group: *group }, archived);
             }

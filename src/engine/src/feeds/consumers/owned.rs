@@ -19,16 +19,12 @@ use watertable_core::{
         Table,
     },
     delivery::{Identity, Subject},
-    model::{
-        Corrupt, StreamViewType,
-        id::{GroupId, TableId},
-        limits::RECORDS_PER_PAGE_MAX,
-    },
+    model::{Corrupt, StreamViewType, id::TableId, limits::RECORDS_PER_PAGE_MAX},
     partition::item_key,
     stream::{Cursor, Numbering, Record, RecordBuilder, ShardId, StreamArn},
 };
 
-use super::{OpenConsumer, demand::Delivery, in_flight::InFlight, position::AFTER_GAP};
+use super::{OpenConsumer, demand::Delivery, in_flight::InFlight};
 use crate::node::log_reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard};
 use crate::{
     feeds::{Error, copy},
@@ -167,6 +163,8 @@ impl OwnedShard {
     ) -> Self {
         let opened = stream.shards.get(&partition.group).map_or(0, |shard| shard.opened);
         let is_begun = assigned.position != ShardPosition::after_entry(opened);
+        let follows_pause =
+            stream.stream_ms > streams.first_ms() && table.was_off_before(stream, partition.group);
         Self {
             delivery,
             stream: StreamArn { table: table.name.clone(), stream_ms: stream.stream_ms },
@@ -200,9 +198,9 @@ impl OwnedShard {
             copied: None,
             is_reading: false,
             is_stale: false,
-            has_gap: assigned.position.cursor() == Some(AFTER_GAP)
+            has_gap: assigned.position.cursor() == Some(Cursor::AFTER_GAP)
                 || assigned.owes_fork_gap()
-                || (!is_begun && was_off_before(streams, table, stream, partition.group)),
+                || (!is_begun && follows_pause),
             was_recovered: assigned.owes_recovery_notice(),
             has_gap_after_page: false,
             is_drained: false,
@@ -553,17 +551,6 @@ impl OwnedShard {
         let (shard, position) = (self.id.into(), self.acknowledged.clone());
         ConsumerProgress { key: key.clone(), shard, member, epoch: self.epoch, position, number: 0 }
     }
-}
-
-/// Whether the stream was off before a shard was opened, so that some changes may be in no record. Also true if the
-/// stream before it is forgotten: that one was closed long before.
-fn was_off_before(streams: Streams, table: &Table, stream: &Stream, group: GroupId) -> bool {
-    let before = table.streams.iter().rfind(|it| it.stream_ms < stream.stream_ms);
-    let closed = before.and_then(|it| it.shards.get(&group)?.closed);
-    let shard = stream.shards.get(&group);
-    stream.stream_ms > streams.first_ms()
-        && shard.is_none_or(|shard| shard.parent.is_none())
-        && closed.map(|closed| closed + 1) != shard.map(|shard| shard.opened)
 }
 
 /// The shard's position after a record that is not the last of its page.

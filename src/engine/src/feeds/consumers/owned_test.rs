@@ -8,7 +8,7 @@ use watertable_core::{
     delivery::Filter,
     model::{
         AttributeName, AttributeValue, HashRange, Item, KeyAttribute, KeySchema, KeyType, TableName, codec,
-        id::{NodeId, TableId},
+        id::{GroupId, NodeId, TableId},
     },
     partition::stored_key,
     stream::EventName,
@@ -138,7 +138,7 @@ fn table(parent: Option<ShardId>) -> Table {
 fn a_position_at_the_end_of_a_retired_grandparent_has_a_gap() {
     let shard = |group| ShardKey { stream_ms: STREAM_MS, group };
     let table = table(Some(shard(GroupId(5)).id()));
-    for (finished, start) in [(5, None), (3, Some(ShardPosition::At(Some(AFTER_GAP))))] {
+    for (finished, start) in [(5, None), (3, Some(ShardPosition::At(Some(Cursor::AFTER_GAP))))] {
         let position = TablePosition {
             table: TABLE,
             positions: [(shard(GroupId(finished)), ShardPosition::Done)].into(),

@@ -14,9 +14,6 @@ use watertable_core::{
 
 const PURPOSE: &str = "position";
 
-/// A cursor before the beginning of any shard: records of its ancestors were missed.
-pub(crate) const AFTER_GAP: Cursor = Cursor { index: 0, ordinal: 0 };
-
 /// The positions in all shards of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TablePosition {
@@ -46,7 +43,7 @@ impl TablePosition {
     }
 
     /// The positions in the shards that are left. If one that has retired was not read to its end, the oldest shards that
-    /// were not begun start [after a gap](AFTER_GAP).
+    /// were not begun start [after a gap](Cursor::AFTER_GAP).
     pub(crate) fn among(self, table: &Table, streams: Streams) -> BTreeMap<ShardKey, ShardPosition> {
         let has_retired = |shard: &ShardKey| {
             table.stream(shard.stream_ms).is_some_and(|stream| !stream.shards.contains_key(&shard.group))
@@ -55,8 +52,8 @@ impl TablePosition {
             self.positions.into_iter().partition(|(shard, _)| has_retired(shard));
         let missed = retired.values().filter(|position| **position != ShardPosition::Done);
         let restart = missed.map(|position| match position {
-            ShardPosition::At(_) => ShardPosition::At(Some(AFTER_GAP)),
-            _ => ShardPosition::Copying { after: None, next: Some(AFTER_GAP) },
+            ShardPosition::At(_) => ShardPosition::At(Some(Cursor::AFTER_GAP)),
+            _ => ShardPosition::Copying { after: None, next: Some(Cursor::AFTER_GAP) },
         });
         let restart = restart.min();
         for shard in streams.shards(table).filter(|shard| !table.parents.contains_key(&shard.group)) {
@@ -64,7 +61,9 @@ impl TablePosition {
             let parent = table.stream(shard.stream_ms).and_then(|it| it.shards.get(&shard.group)?.parent);
             let skipped =
                 parent.filter(|parent| !retired.contains_key(&ShardKey { group: parent.group, ..shard }));
-            if let Some(restart) = restart.clone().or(skipped.map(|_| ShardPosition::At(Some(AFTER_GAP)))) {
+            if let Some(restart) =
+                restart.clone().or(skipped.map(|_| ShardPosition::At(Some(Cursor::AFTER_GAP))))
+            {
                 positions.entry(shard).or_insert(restart);
             }
         }
