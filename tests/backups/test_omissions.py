@@ -1,6 +1,7 @@
 """A restore names what it does not bring back, and the status and a drill name the tables that have no backup."""
 
 import json
+import re
 
 import pytest
 from harness.nodes import until
@@ -39,6 +40,26 @@ def test_a_restore_of_all_tables_names_what_it_leaves_behind(site, new_site):
 
     # The table exists now, so the forgotten flag cannot be made up for.
     assert "table users lacks its triggers and consumers" in new.run("restore", "--all", "--with-triggers", code=1)
+
+
+@pytest.mark.parametrize("is_cluster_lost", [True, False])
+def test_a_forgotten_flag_is_made_up_for_by_a_new_restore_from_the_same_source(site, new_site, is_cluster_lost):
+    site.sign_up(["ada"])
+    if is_cluster_lost:
+        site.destroy()
+        site = new_site()
+    else:
+        site.run("table", "delete", "users")
+    site.run("restore", "users", "--with-settings")
+    site.wait_until_archived()
+    site.run("table", "delete", "users")
+
+    refusal = site.run("restore", "users", "--with-triggers", code=1)
+    assert "lacks trigger verify, consumer index" in refusal
+    assert not site.exists("users")
+    [flags] = re.findall("add `([^`]+)`", refusal)
+    [restored] = site.json("restore", "users", "--with-triggers", *flags.split())["restores"]
+    assert (restored["triggers"], restored["consumers"], site.users()) == (["verify"], ["index"], ["ada"])
 
 
 def test_json_names_the_same(site, new_site):

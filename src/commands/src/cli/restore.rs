@@ -210,6 +210,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
     service::pass_over_failure_tables(&mut plan);
     let mut notes = service::notes_on_plan(&plan, tables.is_empty(), request.with_keys);
     if request.with_triggers {
+        service::refuse_source_without_readers(client, &query, &plan).await?;
         notes.extend(service::add_failure_tables(client, request, &query, &mut plan).await?);
     }
     if tables.is_empty() {

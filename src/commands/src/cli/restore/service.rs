@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use watertable_client::{Client, Code, Restore, RestorePlan, RestoreQuery, RestoredAccessKeys};
+use watertable_client::{Client, Code, PlannedTable, Restore, RestorePlan, RestoreQuery, RestoredAccessKeys};
 use watertable_core::model::TableName;
 
-use super::{Error, Request, table_name};
+use super::{Error, Request, format_rfc3339, table_name};
 
 const OLD_NODE: &str = "this node runs a version before 0.5";
 
@@ -75,6 +75,81 @@ pub(super) async fn add_failure_tables(
     Ok(notes)
 }
 
+/// Refuses a plan that takes a table which an earlier restore has made without the triggers and consumers of its source.
+///
+/// An operator who has forgotten `--with-triggers` deletes the new table, and repeats the command with the flag. The deleted
+/// table is then the newest in the archive, but it has no triggers to bring.
+pub(super) async fn refuse_source_without_readers(
+    client: &Client,
+    query: &RestoreQuery,
+    plan: &RestorePlan,
+) -> Result<(), Error> {
+    let has_chosen_source = query.from.is_some() || query.window_id.is_some() || query.time_ms.is_some();
+    if has_chosen_source || !query.keeps_names || !plan.own {
+        return Ok(());
+    }
+    for table in plan.tables.iter().filter(|table| reader_labels(table).is_empty()) {
+        let Some(original) = plan_of_earlier_restore(client, &table.table_name).await? else { continue };
+        let Some(source) = original.tables.first() else { continue };
+        let readers = reader_labels(source);
+        if readers.is_empty() {
+            continue;
+        }
+        let flags = if original.own {
+            format!("--window {} --time {}", source.window_id, format_rfc3339(source.time_ms))
+        } else {
+            format!("--from {}", original.cluster)
+        };
+        return Err(Error::Negative(format!(
+            "nothing was restored: the newest table {} in the archive was itself restored without --with-triggers, so it lacks {}. \
+             To restore its source with them, add `{flags}`. To restore the newest table with its later writes, use --with-settings \
+             instead of --with-triggers",
+            table.table_name,
+            readers.join(", "),
+        )));
+    }
+    Ok(())
+}
+
+fn reader_labels(table: &PlannedTable) -> Vec<String> {
+    let triggers = table.triggers.iter().map(|name| format!("trigger {name}"));
+    let consumers = table.consumers.iter().map(|name| format!("consumer {name}"));
+    triggers.chain(consumers).collect()
+}
+
+/// The plan that would repeat the restore which has made a table without `--with-triggers`. `None`: there was no such restore,
+/// or the archive no longer has its source.
+async fn plan_of_earlier_restore(client: &Client, table: &str) -> Result<Option<RestorePlan>, Error> {
+    let restore = match client.describe_restore(&table_name(table)?).await {
+        Ok(restore) => restore,
+        Err(error) if error.is_not_found() => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    // A table that was restored under another name is a copy, which is not meant to have the triggers.
+    let is_copy = restore.source_table_name != table;
+    if is_copy || restore.with_triggers || restore.failure.is_some() || restore.window_id.is_empty() {
+        return Ok(None);
+    }
+    let query = RestoreQuery {
+        table_names: vec![restore.source_table_name],
+        time_ms: Some(restore.time_ms),
+        window_id: Some(restore.window_id),
+        ..RestoreQuery::default()
+    };
+    match client.plan_restore(&query).await {
+        Ok(plan) => Ok(Some(plan)),
+        Err(error)
+            if matches!(
+                error.code(),
+                Code::FailedPrecondition | Code::NotFound | Code::InvalidArgument | Code::Unimplemented
+            ) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Names the tables and the access keys that a restore of this plan leaves behind.
 pub(super) fn notes_on_plan(plan: &RestorePlan, is_of_all: bool, with_keys: bool) -> Vec<String> {
     let without_backup = plan.without_backup.iter().filter(|_| is_of_all);
@@ -97,7 +172,12 @@ pub(super) fn ignored_triggers(restore: &Restore, is_earlier: bool) -> Option<St
         "its restore was begun without --with-triggers, or by a version before 0.5"
     };
     let is_ignored = restore.failure.is_none() && !restore.with_triggers;
-    is_ignored.then(|| format!("table {} lacks its triggers and consumers: {why}", restore.target_table_name))
+    is_ignored.then(|| {
+        format!(
+            "table {} lacks its triggers and consumers: {why}. Delete the table, and restore it again",
+            restore.target_table_name
+        )
+    })
 }
 
 /// Restores the access keys of a cluster or a folder.
