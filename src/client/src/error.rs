@@ -212,6 +212,10 @@ impl From<&Status> for Answer {
     fn from(status: &Status) -> Self {
         let reason = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();
         let mut message = status.message().to_owned();
+        // A server sends no message for a call that it does not know.
+        if message.is_empty() && status.code() == Code::Unimplemented {
+            "the node does not know this call: it may run an earlier version".clone_into(&mut message);
+        }
         // tonic's message is only "transport error"; the cause is in the sources.
         let mut source = std::error::Error::source(status);
         while let Some(error) = source {
@@ -266,6 +270,11 @@ mod tests {
             assert_eq!(kind_of(code, Intent::Write, Sent::Maybe), Kind::Unknown, "{code:?}");
             assert_eq!(kind_of(code, Intent::Read, Sent::Maybe), Kind::Unavailable, "{code:?}");
         }
+    }
+
+    #[test]
+    fn a_call_that_the_node_does_not_know_has_a_message() {
+        assert!(Answer::from(&Status::unimplemented("")).message.contains("earlier version"));
     }
 
     #[test]

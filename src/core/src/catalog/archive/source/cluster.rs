@@ -154,7 +154,7 @@ impl Catalog {
             (None, _, Some(table)) => Err(NoSource::Refused(ArchiveFault::no_table(table))),
             (None, _, None) => Err(refused(
                 ArchiveFault::TableNotFound,
-                "the archive has no table with point-in-time recovery: is it the right one?".to_owned(),
+                "the archive has no table with point-in-time recovery: is it the right one? `watertable backup list` shows its backups, which `restore --backup` takes".to_owned(),
             )),
             (Some(_), ..) => {
                 let listed: Vec<String> =
