@@ -35,6 +35,29 @@ def test_a_destination_that_refuses_all_items_is_waited_for(node, destination, s
     assert table.is_mirrored(destination)
 
 
+def test_other_items_that_are_accepted_do_not_end_the_wait(node, postgres, start):
+    table = Table(node, *numbered(30, n=1))
+    table.sink(postgres)
+    postgres.sql(f"ALTER TABLE {table} ADD CONSTRAINT has_region CHECK (item ? 'region') NOT VALID")
+    table.put(*numbered(30, n=2))
+    first = start([node], table, "--to", postgres.url, *table.on_failure)
+    problem_with(first, "in a row")
+    stop(first)
+    failed = table.failed_ids()
+
+    # The sink writes only the last change of each item, so the next process meets no streak.
+    for item in numbered(30, n=3):
+        table.put(item, {"id": f"new {item['id']}", "region": "north"})
+    second = start([node], table, "--to", postgres.url, *table.on_failure, "--max-refused", "20")
+    until("the sink has decided", lambda: {"WAITING", "FOLLOWING"} & {report["phase"] for report in second.reports()})
+    assert table.failed_ids() == failed
+    assert len(postgres.items(table)) == 30 - len(failed)
+
+    postgres.sql(f"ALTER TABLE {table} DROP CONSTRAINT has_region")
+    until("the mirror has all items", lambda: table.is_mirrored(postgres))
+    stop(second)
+
+
 def test_items_that_are_refused_one_by_one_add_up_across_restarts_and_come_back(node, mirror, start):
     table = Table(node, *numbered(5, n=1))
     flags = [*table.on_failure, "--max-refused", "3"]

@@ -36,6 +36,7 @@ mod session;
 mod shape;
 mod source;
 mod status;
+mod suspects;
 mod verify;
 mod writer;
 

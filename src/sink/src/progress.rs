@@ -41,6 +41,9 @@ pub(crate) struct Progress {
     /// Hashes of the keys that were refused since the last item was accepted: see `refusals`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<u64>,
+    /// Hashes of the keys whose refusals have shown that the destination is broken: see `suspects`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspects: Vec<u64>,
     /// Whether `sentinels` is kept up to date. Version 0.4 does not do that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_sentinels: bool,
@@ -89,6 +92,7 @@ impl Progress {
             due: None,
             sentinels: Vec::new(),
             refused: Vec::new(),
+            suspects: Vec::new(),
             has_sentinels: false,
             failure_table: None,
             has_failures: false,

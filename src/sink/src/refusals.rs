@@ -1,7 +1,8 @@
 //! Tells a broken destination from bad items. It does no IO.
 //!
 //! An error that hits every row looks like the fault of each item. So refused changes are held here, and nothing is committed, until
-//! it is clear whose fault they are. A destination counts as broken while it has refused many different items of a table in a row.
+//! it is clear whose fault they are. A destination counts as broken once it has refused many different items of a table in a row.
+//! `suspects` decides when that ends.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -10,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     change::{Change, Key},
     destination::Refusal,
+    suspects::Suspects,
 };
 
 /// The progress keeps no more hashes of refused keys than this.
@@ -35,9 +37,14 @@ impl From<Refusal<'_>> for Held {
 pub(crate) struct Refusals {
     /// Whether a change replaces the earlier ones of its key.
     is_mirror: bool,
+    /// The length of a streak that shows a broken destination. `None`: no streak does.
+    streak_max: Option<usize>,
     held: BTreeMap<Key, Vec<Held>>,
     /// Hashes of the keys that were refused since the destination has last accepted an item. A hot key counts once.
     streak: BTreeSet<u64>,
+    /// The part of the streak that has not gone to the failure table, and is not suspect yet.
+    held_of_streak: BTreeSet<u64>,
+    suspects: Suspects,
 }
 
 fn hash_of(Key(values): &Key) -> u64 {
@@ -45,14 +52,26 @@ fn hash_of(Key(values): &Key) -> u64 {
 }
 
 impl Refusals {
-    /// `streak`: as it was [saved](Self::saved_streak).
-    pub(crate) fn new(is_mirror: bool, streak: &[u64]) -> Self {
-        Self { is_mirror, held: BTreeMap::new(), streak: streak.iter().copied().collect() }
+    /// `refused_max`: as `--max-refused`. `streak` and `suspects`: as they were [saved](Self::saved_streak).
+    pub(crate) fn new(is_mirror: bool, refused_max: usize, streak: &[u64], suspects: &[u64]) -> Self {
+        let mut refusals = Self {
+            is_mirror,
+            streak_max: (refused_max > 0).then_some(refused_max),
+            held: BTreeMap::new(),
+            streak: streak.iter().copied().collect(),
+            held_of_streak: BTreeSet::new(),
+            suspects: Suspects::default(),
+        };
+        if refusals.streak_max.is_some() {
+            refusals.suspects.add(suspects.iter().copied());
+        }
+        refusals
     }
 
     /// Takes the result of a write.
     pub(crate) fn on_written(&mut self, changes: &[Change], refusals: Vec<Refusal<'_>>) {
-        if refusals.is_empty() && self.held.is_empty() && self.streak.is_empty() {
+        let is_all_well = self.held.is_empty() && self.streak.is_empty() && self.suspects.is_empty();
+        if refusals.is_empty() && is_all_well {
             return;
         }
         let refused: HashSet<&Key> = refusals.iter().map(|refusal| &refusal.change.key).collect();
@@ -60,17 +79,30 @@ impl Refusals {
             if self.is_mirror {
                 self.held.remove(&change.key);
             }
+            let hash = hash_of(&change.key);
             if refused.contains(&change.key) {
-                self.streak.insert(hash_of(&change.key));
+                self.on_refused(hash);
             } else if change.body.is_some() {
                 self.streak.clear();
+                self.held_of_streak.clear();
+                self.suspects.on_accepted(hash);
             } else {
                 // A broken destination may well accept deletions.
-                self.streak.remove(&hash_of(&change.key));
+                self.streak.remove(&hash);
+                self.held_of_streak.remove(&hash);
+                self.suspects.on_deleted(hash);
             }
         }
         for refusal in refusals {
             self.held.entry(refusal.change.key.clone()).or_default().push(refusal.into());
+        }
+    }
+
+    fn on_refused(&mut self, hash: u64) {
+        self.streak.insert(hash);
+        self.held_of_streak.insert(hash);
+        if self.streak_max.is_some_and(|streak_max| self.streak.len() >= streak_max) {
+            self.suspects.add(std::mem::take(&mut self.held_of_streak));
         }
     }
 
@@ -80,9 +112,19 @@ impl Refusals {
         self.held.remove(key);
     }
 
-    /// How many different items were refused in a row.
-    pub(crate) fn streak(&self) -> usize {
-        self.streak.len()
+    /// Whether the held changes must wait, because the destination counts as broken.
+    pub(crate) fn is_destination_broken(&self) -> bool {
+        !self.suspects.is_empty() && !self.held.is_empty()
+    }
+
+    /// To be called when all changes so far are written, and none is held. A suspect that has not come again will not come.
+    pub(crate) fn on_caught_up(&mut self) {
+        assert!(self.held.is_empty(), "a sink that holds refused changes has not caught up");
+        self.suspects = Suspects::default();
+    }
+
+    pub(crate) fn saved_suspects(&self) -> Vec<u64> {
+        self.suspects.iter().take(SAVED_MAX).collect()
     }
 
     pub(crate) fn saved_streak(&self) -> Vec<u64> {
@@ -94,6 +136,7 @@ impl Refusals {
     }
 
     pub(crate) fn take_held(&mut self) -> Vec<Held> {
+        self.held_of_streak.clear();
         std::mem::take(&mut self.held).into_values().flatten().collect()
     }
 }
@@ -122,22 +165,53 @@ mod tests {
 
     #[test]
     fn only_an_accepted_item_ends_a_streak() {
-        let mut refusals = Refusals::new(true, &[]);
+        let mut refusals = Refusals::new(true, 10, &[], &[]);
         write(&mut refusals, "a! b+ c! x- d!");
         write(&mut refusals, "d!");
-        assert_eq!((refusals.streak(), refusals.held().count()), (2, 3));
+        assert_eq!((refusals.streak.len(), refusals.held().count()), (2, 3));
 
-        let mut resumed = Refusals::new(true, &refusals.saved_streak());
+        let mut resumed = Refusals::new(true, 10, &refusals.saved_streak(), &[]);
         write(&mut resumed, "e! c-");
-        assert_eq!(resumed.streak(), 2, "a deleted item no longer counts");
+        assert_eq!(resumed.streak.len(), 2, "a deleted item no longer counts");
         write(&mut resumed, "f+");
-        assert_eq!(resumed.streak(), 0);
+        assert_eq!(resumed.streak.len(), 0);
+    }
+
+    #[test]
+    fn a_destination_is_broken_until_it_accepts_half_of_the_items_of_a_long_streak() {
+        let mut refusals = Refusals::new(true, 3, &[], &[]);
+        write(&mut refusals, "a! b! x+");
+        assert!(!refusals.is_destination_broken());
+        write(&mut refusals, "c! d! e! f! y+ z+");
+        assert!(refusals.is_destination_broken(), "other items prove nothing");
+
+        // The next session may get the same changes in an order that has no long streak.
+        let mut resumed = Refusals::new(true, 3, &[], &refusals.saved_suspects());
+        write(&mut resumed, "c! y+ d! z+ e+");
+        assert!(resumed.is_destination_broken());
+        write(&mut resumed, "f+");
+        assert!(!resumed.is_destination_broken());
+
+        let mut without_limit = Refusals::new(true, 0, &[], &refusals.saved_suspects());
+        write(&mut without_limit, "c! d! e! f!");
+        assert!(!without_limit.is_destination_broken());
+    }
+
+    #[test]
+    fn items_in_the_failure_table_keep_no_destination_broken() {
+        let mut refusals = Refusals::new(true, 3, &[], &[]);
+        write(&mut refusals, "a! b!");
+        refusals.take_held();
+        write(&mut refusals, "c!");
+        assert!(refusals.is_destination_broken());
+        write(&mut refusals, "c+ d!");
+        assert!(!refusals.is_destination_broken());
     }
 
     #[test]
     fn a_later_change_replaces_a_refused_one_only_in_a_mirror() {
         for (is_mirror, held) in [(true, 0), (false, 1)] {
-            let mut refusals = Refusals::new(is_mirror, &[]);
+            let mut refusals = Refusals::new(is_mirror, 10, &[], &[]);
             write(&mut refusals, "a!");
             write(&mut refusals, "a+");
             assert_eq!(refusals.take_held().len(), held);

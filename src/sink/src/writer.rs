@@ -81,12 +81,15 @@ impl<'a> Writer<'a> {
     ) -> Self {
         let is_mirror = options.address.kind.is_mirror();
         status.send_modify(|status| status.tables.iter_mut().for_each(|table| table.repeats.on_session()));
+        let refusals = |progress: &Progress| {
+            Refusals::new(is_mirror, options.refused_max, &progress.refused, &progress.suspects)
+        };
         Self {
             client,
             options,
             status,
             destination,
-            refusals: progress.iter().map(|progress| Refusals::new(is_mirror, &progress.refused)).collect(),
+            refusals: progress.iter().map(refusals).collect(),
             deletions: progress.iter().map(|_| Deletions::default()).collect(),
             progress,
             committed,
@@ -139,6 +142,7 @@ impl<'a> Writer<'a> {
         match (&options.failure_table, self.refusing_table()) {
             (None, _) => self.stop_at_refusal(must_decide)?,
             (Some(_), Some(table)) if must_decide => {
+                self.save_suspects().await?;
                 return Ok(Executed::Refusing(self.explain_streak(table)));
             }
             (Some(_), Some(_)) => {}
@@ -158,6 +162,7 @@ impl<'a> Writer<'a> {
             return Ok(Executed::Deferred);
         };
         if is_caught_up {
+            self.refusals.iter_mut().for_each(Refusals::on_caught_up);
             self.retry_failures().await?;
         }
         let is_commit_due = self.is_commit_due(&checkpoints, is_caught_up);
@@ -282,21 +287,32 @@ impl<'a> Writer<'a> {
 
     /// A table of which the destination has refused too many items in a row.
     fn refusing_table(&self) -> Option<usize> {
-        let limit = Some(self.options.refused_max).filter(|limit| *limit > 0)?;
-        self.refusals
-            .iter()
-            .position(|refusals| refusals.streak() >= limit && refusals.held().next().is_some())
+        self.refusals.iter().position(Refusals::is_destination_broken)
+    }
+
+    /// Saves that the destination is broken, in place of all that is not committed. The next session, which may be that of a
+    /// standby, can get the same changes in an order in which accepted items interrupt the streak.
+    async fn save_suspects(&mut self) -> Result<(), Error> {
+        let mut is_new = false;
+        for (committed, refusals) in self.committed.iter_mut().zip(&self.refusals) {
+            let suspects = refusals.saved_suspects();
+            is_new |= committed.suspects != suspects;
+            committed.suspects = suspects;
+        }
+        if !is_new {
+            return Ok(());
+        }
+        self.destination.roll_back().await?;
+        self.destination.commit(&self.committed).await
     }
 
     fn explain_streak(&self, table: usize) -> String {
         let refusals = &self.refusals[table];
         let cause = refusals.held().last().map_or("", |held| &held.cause);
         format!(
-            "{} has refused {} items of table {} in a row, so the sink takes it for broken, and waits. If the items are at fault, \
-             give --max-refused 0 to put them into the failure table. The last error: {cause}",
-            self.options.address,
-            refusals.streak(),
-            self.progress[table].table.name,
+            "{} has refused {} or more items of table {} in a row, so the sink takes it for broken, and waits. If the items are at \
+             fault, give --max-refused 0 to put them into the failure table. The last error: {cause}",
+            self.options.address, self.options.refused_max, self.progress[table].table.name,
         )
     }
 
@@ -408,6 +424,7 @@ impl<'a> Writer<'a> {
             progress.position = Some(checkpoint.position.clone());
             progress.resolved_ms = checkpoint.resolved_ms;
             progress.refused = self.refusals[table].saved_streak();
+            progress.suspects = self.refusals[table].saved_suspects();
         }
         Ok(())
     }
