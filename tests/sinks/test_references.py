@@ -91,6 +91,53 @@ def test_a_sink_waits_for_the_customer_of_an_order_and_deletes_nothing_meanwhile
     assert [table["changes"] for table in sink.reports()[-1]["tables"]] == [2, 1], "repeated writes count once"
 
 
+def test_an_order_waits_only_as_long_as_its_customer_is_refused(node, postgres, start):
+    shop = Shop(node, postgres)
+    on_failure = shop.customers.on_failure
+    sink = start([node], *shop.words, *on_failure)
+    sink.reaches("FOLLOWING")
+    with refusing_all(postgres, shop.customers):
+        shop.customers.put({"id": "cy"})
+        until("the customer is in the failure table", shop.customers.failed_ids)
+        shop.orders.put({"id": "second", "customer": "cy"})
+        problem_with(sink, "once the items satisfy this constraint")
+        # So much that the sink would like to commit before it has caught up.
+        shop.orders.put(*numbered(60, customer="ann", text="x" * 350_000))
+    until("the mirrors are right", shop.is_mirrored)
+
+
+def test_a_violation_by_other_items_does_not_end_the_retries(node, postgres, start):
+    shop = Shop(node, postgres)
+    on_failure = shop.orders.on_failure
+    postgres.sql(f"ALTER TABLE {shop.orders} ADD CONSTRAINT not_second CHECK (id <> 'second')")
+    shop.orders.put({"id": "second", "customer": "bob"})
+    shop.sink(*on_failure)
+    shop.orders.put({"id": "third", "customer": "cy"})
+    sink = start([node], *shop.words, *on_failure)
+    problem_with(sink, "once the items satisfy this constraint")
+    shop.customers.put({"id": "cy"})
+    sink.reaches("FOLLOWING")
+
+    postgres.sql(f"ALTER TABLE {shop.orders} DROP CONSTRAINT not_second")
+    until("the mirrors are right", shop.is_mirrored)
+
+
+def test_a_running_sink_ends_a_requested_retry_that_violates_a_reference(node, postgres, start):
+    shop = Shop(node, postgres)
+    on_failure = shop.orders.on_failure
+    with refusing_all(postgres, shop.orders):
+        shop.orders.put({"id": "orphan", "customer": "nobody"})
+        shop.sink(*on_failure)
+    start([node], *shop.words, *on_failure).reaches("FOLLOWING")
+
+    retry = ["sink", "retry", shop.customers, shop.orders, "--to", postgres.url, *on_failure]
+    said = node.run(*retry, code=1)
+    # The command may become the active process while the sink waits after its own try.
+    assert "still refuses 1 item" in said or "violates foreign key" in said
+    shop.customers.put({"id": "nobody"})
+    until("the mirrors are right", shop.is_mirrored)
+
+
 def test_a_mirror_that_is_emptied_while_the_sink_deletes_elsewhere_is_filled_again(node, postgres, start):
     busy, emptied = Table(node, *numbered(10)), Table(node, *numbered(10))
     node.run("sink", busy, emptied, "--to", postgres.url, "--until-idle")

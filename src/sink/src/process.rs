@@ -3,6 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    ops::ControlFlow,
     pin::{Pin, pin},
     time::Duration,
 };
@@ -189,16 +190,21 @@ impl<'a> Process<'a> {
                 Err(Error::Stopped(why) | Error::Violated(why))
                     if !self.is_retry && self.passes.lock().await.abandon_if_retrying() =>
                 {
-                    (
-                        format!("the failure table's items are not tried again until the next start: {why}"),
-                        RETRY_DELAY,
-                    )
+                    let problem = format!("a commit with the failure table's items has failed: {why}");
+                    if self.wait(problem, RETRY_DELAY, stop.as_mut()).await.is_break() {
+                        return Ok(End::Interrupted);
+                    }
+                    // The next session has none of these items, and shows whether a longer wait is due.
+                    continue;
                 }
                 // To leave out a row could set off a cascade, or let a duplicate take the place of the original.
                 Err(Error::Violated(why))
                     if self.options.failure_table.is_some() && !self.options.until_idle =>
                 {
-                    let why = format!("{why}. The sink goes on once the items satisfy this constraint");
+                    self.passes.lock().await.begin_all_for_constraint(self.options.tables.len());
+                    let why = format!(
+                        "{why}. The sink goes on once the items satisfy this constraint, and none that it needs is refused"
+                    );
                     (why, REFUSING_DELAY_MAX.min(delay * 2))
                 }
                 Err(error) => return Err(error),
@@ -206,10 +212,23 @@ impl<'a> Process<'a> {
             // A session that has caught up has left the last problem behind.
             let has_caught_up = self.status.borrow().phase == Phase::Following;
             delay = if has_caught_up { RETRY_DELAY } else { next_delay };
-            self.show(Phase::Waiting, Some(problem));
-            if timeout(delay, stop.as_mut()).await.is_ok() {
+            if self.wait(problem, delay, stop.as_mut()).await.is_break() {
                 return Ok(End::Interrupted);
             }
+        }
+    }
+
+    /// Shows a problem for some time. Breaks if the sink is asked to stop meanwhile.
+    async fn wait(
+        &self,
+        problem: String,
+        delay: Duration,
+        stop: impl Future<Output = ()>,
+    ) -> ControlFlow<()> {
+        self.show(Phase::Waiting, Some(problem));
+        match timeout(delay, stop).await {
+            Ok(()) => ControlFlow::Break(()),
+            Err(_) => ControlFlow::Continue(()),
         }
     }
 

@@ -5,7 +5,8 @@
 //! unless a change of the same item has come by then. NATS gets the stored messages as they are.
 //!
 //! A *pass* goes through the failures of one table, with one page in each session. A sink of a mirror makes a pass by itself when it
-//! becomes active, after it has waited for a broken destination, and at growing intervals while there are failures. `sink retry` requests one through the failure table.
+//! becomes active, while it waits for a broken destination or a violated constraint, and at growing intervals while there are failures.
+//! `sink retry` requests one through the failure table.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -61,7 +62,8 @@ impl Schedule {
 #[derive(Default)]
 pub(crate) struct Passes {
     pending: BTreeMap<usize, Pass>,
-    /// Whether no pass is made any more, because one has failed, or the access key lacks the rights. A key that was made for version 0.4 may only write to the failure table.
+    /// Whether no pass is made any more, because the access key lacks the rights. A key that was made for version 0.4 may only
+    /// write to the failure table.
     is_denied: bool,
     /// Whether failures were read that are not committed yet.
     is_retrying: bool,
@@ -72,6 +74,10 @@ struct Pass {
     /// The id of the last failure that was tried.
     after: Option<String>,
     is_requested: bool,
+    /// Whether the stream's changes violate a deferred constraint. One of the failures may be the row that they refer to.
+    may_satisfy_constraint: bool,
+    /// Whether the next session must leave the failures out, because they may be why a session has failed.
+    is_abandoned: bool,
 }
 
 /// A page of one table's failures.
@@ -83,9 +89,16 @@ pub(crate) struct Page {
     resolved: BTreeMap<Key, Vec<String>>,
     /// Where the next page begins, if there is one.
     next: Option<String>,
+    /// See [`Pass::may_satisfy_constraint`].
+    may_satisfy_constraint: bool,
 }
 
 impl Page {
+    /// Whether no commit should be tried before this page is written.
+    pub(crate) fn must_be_in_next_commit(&self) -> bool {
+        self.may_satisfy_constraint && !self.changes.is_empty()
+    }
+
     /// A change of the stream was written to a mirror. It is newer than the item that was read.
     pub(crate) fn on_superseded(&mut self, key: &Key) {
         self.changes.remove(key);
@@ -117,17 +130,26 @@ impl Passes {
         }
     }
 
+    /// Like [`Self::begin_all`], after a commit has violated a deferred constraint.
+    pub(crate) fn begin_all_for_constraint(&mut self, tables: usize) {
+        self.begin_all(tables);
+        self.pending.values_mut().for_each(|pass| pass.may_satisfy_constraint = true);
+    }
+
     /// Ends a table's pass without trying anything.
     pub(crate) fn skip(&mut self, table: usize) -> Option<Page> {
         self.pending.remove(&table);
         None
     }
 
-    /// Ends all passes for good if a retry may be why a session has failed, and returns whether it may. PostgreSQL checks deferred
+    /// Ends the present passes if a retry may be why a session has failed, and returns whether it may. PostgreSQL checks deferred
     /// constraints only at the commit, where it does not say which row is at fault.
     pub(crate) fn abandon_if_retrying(&mut self) -> bool {
-        self.is_denied |= self.is_retrying;
-        std::mem::take(&mut self.is_retrying)
+        let was_retrying = std::mem::take(&mut self.is_retrying);
+        if was_retrying {
+            self.pending.values_mut().for_each(|pass| pass.is_abandoned = true);
+        }
+        was_retrying
     }
 
     pub(crate) fn is_pending(&self) -> bool {
@@ -159,11 +181,21 @@ impl Passes {
         if self.is_denied {
             return Ok(None);
         }
+        if let Some(abandoned) = self.pending.get(&table).filter(|pass| pass.is_abandoned) {
+            // The request has had its try. Its author now finds the failures still there.
+            if abandoned.is_requested {
+                self.unless_denied(failures.delete(&[failures.request_id()]).await)?;
+            }
+            return Ok(self.skip(table));
+        }
         let is_requested = self.unless_denied(failures.is_retry_requested(true).await)?;
         if is_requested == Some(true) && self.pending.get(&table).is_none_or(|pass| !pass.is_requested) {
-            self.pending.insert(table, Pass { after: None, is_requested: true });
+            let pass = self.pending.entry(table).or_default();
+            pass.after = None;
+            pass.is_requested = true;
         }
         let Some(pass) = self.pending.get(&table).filter(|_| !self.is_denied) else { return Ok(None) };
+        let may_satisfy_constraint = pass.may_satisfy_constraint;
         let read = failures.read(pass.after.as_deref(), PAGE_COUNT_MAX, PAGE_BYTES_MAX).await;
         let Some((found, has_more)) = self.unless_denied(read)? else { return Ok(None) };
         let Some(converter) = mirror else {
@@ -171,7 +203,7 @@ impl Passes {
         };
         self.is_retrying |= !found.is_empty();
         let page = page_of_items(failures, converter, &found, has_more).await;
-        self.unless_denied(page)
+        self.unless_denied(page.map(|page| Page { may_satisfy_constraint, ..page }))
     }
 
     /// To be called once a page is written and committed. Deletes the failures that are resolved.

@@ -161,6 +161,10 @@ impl<'a> Writer<'a> {
         let Some(checkpoints) = commit.filter(|_| self.held().next().is_none()) else {
             return Ok(Executed::Deferred);
         };
+        // The failures are written only when the sink has caught up.
+        if !is_caught_up && self.retries.iter().flatten().any(Page::must_be_in_next_commit) {
+            return Ok(Executed::Deferred);
+        }
         if is_caught_up {
             self.refusals.iter_mut().for_each(Refusals::on_caught_up);
             self.retry_failures().await?;
