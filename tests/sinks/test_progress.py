@@ -59,8 +59,8 @@ def test_when_nats_comes_back_empty_no_change_is_skipped(node, start, capfd):
         assert exit_code(sink) == 1
         assert "has lost the progress" in capfd.readouterr().err
         # NATS has nothing that a new process could go by, but the cluster has the earlier sink's consumer.
-        for _ in range(2):
-            assert "has lost the progress" in table.sink(nats, *flags, "--no-copy", code=1)
+        for url in (nats.url, nats.url, f"{nats.url}/watertable"):
+            assert "has lost the progress" in table.sink(url, *flags, "--no-copy", code=1)
         table.sink(nats, *flags, "--copy-again", "--from", rfc3339(outage))
         table.put({"id": "after"})
         table.sink(nats, *flags, "--no-copy")
@@ -122,3 +122,13 @@ def test_a_standby_with_other_options_ends_at_its_start(node, destination, start
     assert "STANDING_BY" not in [report["phase"] for report in standby.reports()]
     active.reaches("FOLLOWING")
     stop(active)
+
+
+def test_a_standby_that_lacks_a_table_ends(node, postgres, start, capfd):
+    customers, orders = Table(node), Table(node)
+    active = start([node], customers, orders, "--to", postgres.url, "--idle-interval", "1s")
+    active.reaches("FOLLOWING")
+    assert exit_code(start([node], customers, "--to", postgres.url)) == 2
+    assert "has 2 tables" in capfd.readouterr().err
+    stop(active)
+    customers.sink(postgres)

@@ -1,6 +1,10 @@
 //! The URL of a destination. No error and no display shows its password.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
 
 use percent_encoding::percent_decode_str;
 use watertable_wire::rpc::Authorities;
@@ -169,6 +173,27 @@ impl Address {
         format!("{self}{path}{}", schema.unwrap_or_default())
     }
 
+    /// Whether a [label](Self::label) names this destination. Any server of a NATS cluster leads to the same subjects, and the
+    /// list of servers changes just when one of them is lost.
+    pub(crate) fn is_labelled(&self, label: &str) -> bool {
+        if self.kind != Kind::Nats {
+            return self.label() == label;
+        }
+        let Ok(other) = Self::parse(label) else { return false };
+        let shares_server = !self.nats_servers().is_disjoint(&other.nats_servers());
+        other.kind == Kind::Nats && other.nats_prefix() == self.nats_prefix() && shares_server
+    }
+
+    /// What the subjects of NATS begin with.
+    pub(crate) fn nats_prefix(&self) -> &str {
+        if self.path.is_empty() { "watertable" } else { &self.path }
+    }
+
+    /// The hosts in lower case, and without NATS's default port.
+    fn nats_servers(&self) -> BTreeSet<String> {
+        self.hosts.split(',').map(|host| host.strip_suffix(":4222").unwrap_or(host).to_lowercase()).collect()
+    }
+
     /// The consumer for a table's progress. A clone of the destination has the same progress, and needs another.
     pub(crate) fn consumer(&self, progress_id: &str) -> String {
         let place = xxh3_64(format!("{}/{}/{progress_id}", self.place(), self.path).as_bytes());
@@ -210,6 +235,17 @@ mod tests {
             [&address.hosts, &address.path, &address.parameters["schema"]],
             ["a:1,[::1]", "my db", "s"]
         );
+    }
+
+    #[test]
+    fn a_destination_in_nats_has_several_spellings() {
+        let address = Address::parse("nats://one,two:4223").unwrap();
+        for label in ["nats://one,two:4223", "nats://ONE:4222/watertable", "nats://three,two:4223"] {
+            assert!(address.is_labelled(label), "{label}");
+        }
+        for label in ["nats://one/shop", "nats://two", "postgres://one"] {
+            assert!(!address.is_labelled(label), "{label}");
+        }
     }
 
     #[test]

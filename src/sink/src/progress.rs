@@ -175,6 +175,26 @@ impl Progress {
     }
 }
 
+/// Compares two looks of a standby at the progress of its tables.
+///
+/// Errors: the active sink commits more tables together than the standby has. After a takeover, the other tables would get no changes.
+/// Only a progress that has moved proves that. One that stands still may be of a sink that the user is replacing on purpose.
+pub(crate) fn check_tables_of_standby(before: &[Progress], now: &[Progress]) -> Result<(), Error> {
+    for (earlier, progress) in before.iter().zip(now) {
+        let has_moved = earlier.id == progress.id && earlier.resolved_ms != progress.resolved_ms;
+        let Some(count) = progress.tables.filter(|_| has_moved) else { continue };
+        let own_count = now.iter().filter(|other| other.tables == Some(count)).count();
+        if own_count < count {
+            return Err(Error::Invalid(format!(
+                "the active sink of table {} has {count} tables, and this command lacks some of them. Give a standby the same \
+                 tables. To go on with fewer tables, stop the active sink first",
+                progress.table.name
+            )));
+        }
+    }
+    Ok(())
+}
+
 #[expect(clippy::disallowed_methods, reason = "sinks run outside the simulator")]
 pub(crate) fn random_id() -> String {
     format!("{:012x}", rand::random::<u64>() >> 16)
@@ -190,6 +210,17 @@ pub(crate) mod tests {
     fn saved_progress_stays_readable() {
         assert_eq!(Progress::decode(SAVED).unwrap().encode(), SAVED);
         assert!(Progress::decode(&SAVED.replacen('1', "3", 1)).is_err());
+    }
+
+    #[test]
+    fn a_standby_needs_all_tables_of_a_sink_that_is_seen_to_commit() {
+        let earlier = Progress { tables: Some(2), ..Progress::decode(SAVED).unwrap() };
+        let later = Progress { resolved_ms: Some(6), ..earlier.clone() };
+        let before = [earlier.clone(), earlier];
+        let now = [later.clone(), later];
+        assert!(check_tables_of_standby(&before, &now).is_ok());
+        assert!(check_tables_of_standby(&before[..1], &before[..1]).is_ok());
+        assert!(check_tables_of_standby(&before[..1], &now[..1]).is_err());
     }
 
     #[test]

@@ -58,11 +58,6 @@ impl<'a> Reporter<'a> {
         Self { client, status, now_ms, destination, consumers: RefCell::default(), sending: Mutex::default() }
     }
 
-    /// The destination, as the reports name it.
-    pub(crate) fn destination(&self) -> &str {
-        &self.destination
-    }
-
     /// This process has joined the consumer of a table. Another one may have reported meanwhile.
     pub(crate) fn on_joined(&self, at: usize, table: &TableName, consumer: String) {
         let mut consumers = self.consumers.borrow_mut();

@@ -16,7 +16,7 @@ use crate::{
     failures::{self, Failures},
     lost_rows::{self, RetryCount},
     process::{Process, RETRY_DELAY},
-    progress::{DueCopy, Progress},
+    progress::{DueCopy, Progress, check_tables_of_standby},
     retry::Page,
     source::{self, Consumers},
     writer::{Executed, Writer},
@@ -87,6 +87,7 @@ impl Session<'_> {
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error> {
         let process = self.process;
         let began = Instant::now();
+        let mut seen_before = Vec::new();
         loop {
             // A standby must not learn only at the takeover that it cannot go on.
             let mut seen = Vec::new();
@@ -110,7 +111,9 @@ impl Session<'_> {
             if process.is_retry && !self.is_retry_requested(&seen, true).await? {
                 return Ok(None);
             }
+            check_tables_of_standby(&seen_before, &seen)?;
             let difference = seen.iter().find_map(|progress| self.other_failure_table(progress));
+            seen_before = seen;
             self.check_patience(began.elapsed(), difference.as_deref())?;
             process.reporter.on_standing_by();
             process.retry_failures_of_mirrors().await;
@@ -176,8 +179,8 @@ impl Session<'_> {
                 "If a restore is under way, let it finish. Otherwise delete the mirror. Then start the sink again"
             }
             false => {
-                "To go on, start the sink with --copy-again, and with --from a time before its last message, or without --from \
-                 for the table's current items"
+                "To go on, start the sink once for this table alone, with --copy-again and without --no-copy. Add --from with a \
+                 time before the last message to get the changes since then, instead of the table's current items"
             }
         };
         Error::Stopped(format!(
@@ -188,14 +191,14 @@ impl Session<'_> {
 
     /// The consumers that earlier sinks of a table have had for this destination. None if the access key may not list them.
     async fn predecessors(&self, progress: &Progress) -> Result<Vec<Consumer>, Error> {
-        let Process { client, options, reporter, .. } = self.process;
+        let Process { client, options, .. } = self.process;
         let mut consumers = match client.list_consumers(Some(&progress.table.name)).await {
             Err(error) if error.code() == Code::PermissionDenied => Vec::new(),
             listed => listed?,
         };
         consumers.retain(|consumer| {
             let is_of_destination =
-                consumer.sink.as_ref().is_some_and(|sink| sink.destination == reporter.destination());
+                consumer.sink.as_ref().is_some_and(|sink| options.address.is_labelled(&sink.destination));
             is_of_destination && consumer.name != options.address.consumer(&progress.id)
         });
         Ok(consumers)

@@ -246,6 +246,11 @@ fn of_attribute<'a>(
     if rest.contains('.') {
         eprintln!("warning: in --{flag} {value}, a dot is taken for a part of the attribute's name");
     }
+    if rest.contains(',') {
+        eprintln!(
+            "warning: in --{flag} {value}, a comma is taken for a part of the attribute's name. Repeat --{flag} for each attribute"
+        );
+    }
     Ok((selection, rest))
 }
 

@@ -75,7 +75,7 @@ impl JetStream {
         let replicas = replicas
             .filter(|it| (1..=5).contains(it))
             .ok_or(Error::Invalid("replicas is 1 to 5".to_owned()))?;
-        let prefix = if address.path.is_empty() { "watertable" } else { &address.path };
+        let prefix = address.nats_prefix();
         let is_word = |word: &str| {
             !word.is_empty() && word.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it))
         };
