@@ -77,7 +77,7 @@ def assert_is_refused(table, time):
     earlier = shifted(time, -7200)
     for words in [
         ["undo", table.name, "--from", time, "--yes"],
-        ["undo", table.name, "--from", time, "--to", "now"],
+        ["undo", table.name, "--from", time, "--to", mark()],
         ["undo", table.name, "--from", earlier, "--to", time, "--yes"],
         ["stream", "tail", table.name, "--from", time, "--to", "now"],
         ["stream", "tail", table.name, "--from", earlier, "--to", time],
@@ -152,3 +152,18 @@ def test_a_time_at_which_the_clock_was_still_ahead_is_refused(node):
     table.put("b", n=0)
     node.restart_with_clock(0)
     assert_is_refused(table, deployed)
+
+
+@pytest.mark.parametrize("offset_seconds", [AHEAD_SECONDS, -AHEAD_SECONDS])
+def test_an_age_is_refused_while_the_clock_of_the_node_differs(node, offset_seconds):
+    table = Table(node)
+    node.restart_with_clock(offset_seconds)
+    table.put("b", n=5)
+    for words in [
+        ["undo", table.name, "--from", "1s", "--yes"],
+        ["undo", table.name, "--from", shifted(mark(), -1000), "--to", "now", "--yes"],
+        ["item", "get", table.name, '{"id":"b"}', "--at", "now"],
+    ]:
+        assert "this machine's clock" in node.run(*words, code=2), words
+    assert table.numbers() == {"b": 5}
+    assert "warning: the node's clock" in node.attempt("undo", table.name, "--from", shifted(mark(), -1000)).stderr

@@ -34,6 +34,7 @@ mod headings;
 mod hints;
 mod index;
 mod item;
+mod moment;
 mod node;
 mod program;
 mod restore;

@@ -8,10 +8,10 @@ use super::flags::{CapacityFlag, FormFlag, capacity_json, tell_capacity};
 use super::{
     Error, Global,
     json::Form,
+    moment::{Moment, check_clock},
     output::{Output, print_line, print_lines},
     pages::{self, PageFlags, SegmentFlags},
     placeholders::{Expressions, Placeholders, SHORT, written_out},
-    search::parse_moment,
     transact, vectors, version,
 };
 
@@ -165,8 +165,8 @@ pub(super) struct ReadFlags {
     #[arg(long)]
     eventual: bool,
     /// Read the item as it was at a time like 2026-01-31T12:00:00Z, or an age like 5m, from the table's stream.
-    #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with_all = ["projection", "eventual", "capacity"])]
-    at: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with_all = ["projection", "eventual", "capacity"])]
+    at: Option<Moment>,
     #[command(flatten)]
     placeholders: Placeholders,
     #[command(flatten)]
@@ -271,8 +271,10 @@ async fn get(
 ) -> Result<(), Error> {
     let form = flags.form.form();
     let expressions = flags.placeholders.read(form, flags.projection.is_some())?;
-    if let Some(at_ms) = flags.at {
-        let item = version::at(output, client, table, &form.parse(key)?, at_ms).await?;
+    if let Some(at) = flags.at {
+        let key = form.parse(key)?;
+        check_clock(client, at.is_relative).await?;
+        let item = version::at(output, client, table, &key, at.ms).await?;
         show(output, form, "item", item.clone(), None)?;
         return item.map(drop).ok_or_else(|| Error::Negative(format!("table {table} had no such item then")));
     }

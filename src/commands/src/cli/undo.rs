@@ -12,8 +12,9 @@ use super::{
     Error, Global,
     flags::FormFlag,
     json::Form,
+    moment::{Moment, check_clock},
     output::{Output, counted, lines, print_line},
-    search::{SelectionFlags, parse_moment, quoted, warn_of_unrecorded_writers},
+    search::{SelectionFlags, quoted, warn_of_unrecorded_writers},
     tail::differences,
     ticker::Ticker,
     time::format_rfc3339,
@@ -70,11 +71,11 @@ pub(super) struct Arguments {
     /// The name of the table. Its stream must have old images.
     table: TableName,
     /// Undo the changes from this time on: a time like 2026-01-31T14:02:00Z, or an age like 5m.
-    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
-    from: u64,
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    from: Moment,
     /// Up to and including this time; by default until now.
-    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
-    to: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    to: Option<Moment>,
     #[command(flatten)]
     selection: SelectionFlags,
     /// If an item has a later change, put back only the attributes that the selected changes altered. Each of these
@@ -101,7 +102,7 @@ pub(super) struct Arguments {
 impl Arguments {
     /// The command that undoes the same changes at any later time.
     fn command(&self, global: &Global, to_ms: u64) -> String {
-        let (from, to) = (format_rfc3339(self.from), format_rfc3339(to_ms));
+        let (from, to) = (format_rfc3339(self.from.ms), format_rfc3339(to_ms));
         let mut words = vec![format!("watertable undo {} --from {from} --to {to}", self.table)];
         words.extend(self.selection.words());
         words.extend(self.keep.iter().map(|attribute| quoted("keep", attribute)));
@@ -120,9 +121,14 @@ impl Arguments {
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
-    let selection = arguments.selection.within(arguments.from.max(1), arguments.to, arguments.form.form())?;
+    let to_ms = arguments.to.map(|to| to.ms);
+    let selection = arguments.selection.within(arguments.from.ms.max(1), to_ms, arguments.form.form())?;
     let client = global.client()?;
     let stream_arn = present_stream(&client, &arguments.table).await?;
+    if !selection.by_log_time {
+        let is_relative = arguments.from.is_relative || arguments.to.is_some_and(|to| to.is_relative);
+        check_clock(&client, is_relative).await?;
+    }
     if arguments.selection.writer().is_some() {
         warn_of_unrecorded_writers(&client, &stream_arn, selection.from_ms).await?;
     }
@@ -280,7 +286,7 @@ impl Printer {
             OUTCOMES.iter().map(|(outcome, name, ..)| (*name, self.count(*outcome))).collect();
         let rest = json!({
             "tableName": self.arguments.table,
-            "fromMs": self.arguments.from,
+            "fromMs": self.arguments.from.ms,
             "toMs": self.last.to_ms,
             "dryRun": !self.arguments.yes,
             "complete": self.last.phase == UndoPhase::Complete,
@@ -319,7 +325,7 @@ impl Printer {
 
     fn summarize(&self) -> Result<(), Error> {
         let (changes, items) = (counted(self.last.changes, "change"), counted(self.items(), "item"));
-        let (from, to) = (format_rfc3339(self.arguments.from), format_rfc3339(self.last.to_ms));
+        let (from, to) = (format_rfc3339(self.arguments.from.ms), format_rfc3339(self.last.to_ms));
         print_line(&format!("{changes} of {items}, from {from} to {to}"))?;
         for (outcome, _, label, meaning) in
             OUTCOMES.into_iter().filter(|(outcome, ..)| self.count(*outcome) > 0)
