@@ -224,7 +224,9 @@ fn inspect(shared: &Shared, sequence: u64) -> Inspection {
     let Some(segment) = segments.find(|segment| segment.sequence == sequence).cloned() else {
         return Inspection::default();
     };
-    let mut inspector = Inspector::new(&segment, is_last(shared, sequence));
+    // This comes before the file is read, so that the bytes up to there are complete.
+    let synced_end = shared.witness.synced_end(segment.lane, sequence).unwrap_or(0);
+    let mut inspector = Inspector::new(&segment, is_last(shared, sequence), synced_end);
     // The other runs are in a copy that is just replacing this file.
     for (group, run) in runs.iter().filter(|(_, run)| Arc::ptr_eq(&run.segment, &segment)) {
         inspector.check_run(*group, run);
@@ -240,19 +242,19 @@ struct Inspector<'a> {
     segment: &'a Segment,
     /// The whole file, if that could be read at once.
     contents: Option<Bytes>,
-    /// Where the last frame with entries that count ends. Everything before was synced.
+    /// Up to here, the frames are known to be synced.
     frames_end: u64,
     found: Inspection,
 }
 
 impl<'a> Inspector<'a> {
-    fn new(segment: &'a Segment, is_last: bool) -> Self {
+    fn new(segment: &'a Segment, is_last: bool, synced_end: u64) -> Self {
         let length = segment.file.length().map_or(0, |length| length.min(segment.capacity));
         let contents = segment.read(0, length as usize).ok().map(Bytes::from);
         Self {
             segment,
             contents,
-            frames_end: 0,
+            frames_end: synced_end,
             found: Inspection {
                 bytes: length,
                 unused_bytes: segment.capacity - length,

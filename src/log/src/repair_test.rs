@@ -54,6 +54,12 @@ fn last_written(disk: &MemoryFiles, path: &Path) -> u64 {
     bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64
 }
 
+/// Changes two bytes that end at an offset, which is more than a checksum can correct.
+fn damage_heavily(disk: &MemoryFiles, path: &Path, offset: u64) {
+    disk.flip(path, offset - 1).unwrap();
+    disk.flip(path, offset).unwrap();
+}
+
 #[test]
 fn after_any_flipped_bit_is_mended_the_log_reads_and_opens_as_before() {
     let mut mended = 0;
@@ -106,6 +112,21 @@ fn a_log_opens_on_a_flipped_bit_in_any_frame_of_its_last_segment_and_is_mended()
             assert!(open().suspect_segments().is_empty(), "at {offset}");
         }
     }
+}
+
+#[test]
+fn damage_among_trimmed_entries_at_the_end_of_the_last_segment_is_found() {
+    let disk = MemoryFiles::new();
+    let log = opened(&disk);
+    append(&log, G, 1, 0..2).unwrap();
+    let last = segments(&disk, "plain").pop().unwrap();
+    let entries_end = last_written(&disk, &last);
+    ask(|done| log.trim(G, Position::new(1, 1), done)).unwrap();
+    damage_heavily(&disk, &last, entries_end);
+
+    assert!(mend_all(&log));
+    log.close();
+    assert_eq!(opened(&disk).state(G).unwrap().floor, Some(Position::new(1, 1)));
 }
 
 #[test]

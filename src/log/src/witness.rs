@@ -115,6 +115,12 @@ impl Witness {
         state.is_due = true;
     }
 
+    /// Where the synced frames of a lane's last segment end. `None`: no write to that segment is known.
+    pub(crate) fn synced_end(&self, lane: Lane, sequence: u64) -> Option<u64> {
+        let write = &lock(&self.state).writes[lane as usize];
+        (write.sequence == sequence).then_some(write.bytes.end)
+    }
+
     /// Writes the witness, if the log was written since the last time.
     pub(crate) fn store(&self, shared: &Shared) -> io::Result<()> {
         let _writing = lock(&self.writing);
