@@ -4,6 +4,7 @@ import contextlib
 import json
 import subprocess
 
+import pytest
 from damage import (
     BadDisk,
     damage_items,
@@ -25,7 +26,7 @@ from damage import (
 from harness.nodes import until
 from harness.served import PROGRAM, STREAM, Served, cluster, items, run
 from test_scrubs import wait_for_wrong_item
-from test_starts import WRITTEN, refusal, stopped_node
+from test_starts import WRITTEN, killed_node, refusal, stopped_node
 from test_storage import metric
 
 
@@ -155,8 +156,44 @@ def test_recover_continues_after_the_whole_log_of_a_new_table_is_lost(tmp_path):
 def test_a_node_that_refuses_a_damaged_log_says_what_to_do(tmp_path):
     node = stopped_node(tmp_path)
     # Later writes follow this one, so it cannot be the torn end of the log.
-    segment, offset = find_in_log(node, WRITTEN[10])
-    # A node starts on one wrong byte.
+    damage_heavily(node, WRITTEN[10])
+    assert "join the cluster as a new node" in refusal(node)
+
+
+def damage_heavily(node, item):
+    """Damages the frame of an item in the log of a stopped node. A node starts on one wrong byte, but not on two."""
+    segment, offset = find_in_log(node, item)
     flip_bit(segment, offset)
     flip_bit(segment, offset + 100)
-    assert "join the cluster as a new node" in refusal(node)
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_recover_cuts_the_log_of_a_single_node_at_heavy_damage(tmp_path, is_flushed):
+    node = stopped_node(tmp_path) if is_flushed else killed_node(tmp_path)
+    damage_heavily(node, WRITTEN[10])
+    assert "Recovery cuts the log there" in run("recover", "--data", node.data, code=2)
+    assert "a frame is damaged" in refusal(node), "a dry run changes nothing"
+
+    recovered = json.loads(run("recover", "--data", node.data, "--yes", "--output", "json"))
+    assert "Recovery cuts the log there" in recovered["warnings"][0]
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == (WRITTEN if is_flushed else WRITTEN[:10])
+        newer = random_items(len(WRITTEN))
+        put_all(node, "orders", newer)
+        node.run("cluster", "scrub")
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == newer
+
+
+def test_recover_continues_with_one_of_three_nodes_that_all_refuse_their_logs(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        nodes[0].create(WRITTEN, TableName="orders", StreamSpecification=STREAM)
+        wait_for_copies(nodes, "orders", WRITTEN)
+        for number, node in enumerate(nodes):
+            stop(node)
+            damage_heavily(node, WRITTEN[5 + number])
+        survivor = nodes[-1]
+        assert "a frame is damaged" in refusal(survivor)
+        run("recover", "--data", survivor.data, "--yes")
+        survivor.restart()
+        assert survivor.scan("orders", ConsistentRead=True) == WRITTEN

@@ -62,6 +62,8 @@ pub struct Survey {
     pub tables: Vec<TableSurvey>,
     /// The transactions that were under way.
     pub transactions: Transactions,
+    /// The damage at which the log is cut. What was written to its file afterwards is lost, unless the stores have it.
+    pub log_damage: Option<String>,
     /// Whether the item store was found damaged.
     pub is_damaged: bool,
     /// The tables whose repair has not ended. Some of their items may be missing or wrong after a recovery.
@@ -104,6 +106,7 @@ impl Recovery {
         let options = log::Options {
             writing: environment.writing.clone(),
             encryption: encryption.clone(),
+            cuts_at_damage: true,
             ..log::Options::default()
         };
         let log = Log::open(environment.files.clone(), data.join("log"), options)?;
@@ -160,6 +163,7 @@ impl Recovery {
             others: others.map(|node| (node.id, node.address.clone())).collect(),
             tables: tables.collect(),
             transactions,
+            log_damage: self.log.cut().map(|damage| damage.to_string()),
             is_damaged: self.items.is_damaged() || !self.incomplete_tables.is_empty(),
             incomplete_tables: self.incomplete_tables.clone(),
             commits,
@@ -178,6 +182,7 @@ impl Recovery {
         let identity = Identity { cluster_id: cluster_id.clone(), ..self.identity.clone() };
         identity.save(environment, data).map_err(io_error("the identity cannot be written"))?;
         let io = || io_error("the log cannot be written");
+        self.confirm_cut().await?;
         watertable_raft::restore_lost_votes(&self.log).await.map_err(io())?;
         self.settle_lost_writes().await?;
         let mut index_revisions: BTreeMap<TableId, u64> = BTreeMap::new();
@@ -226,6 +231,16 @@ impl Recovery {
         }
         self.log.close();
         Ok(cluster_id)
+    }
+
+    /// Gives up the damaged end of the log for good, if it has one.
+    async fn confirm_cut(&self) -> Result<(), StartError> {
+        if self.log.cut().is_none() {
+            return Ok(());
+        }
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.log.confirm_cut(Box::new(move |result| drop(sender.send(result))));
+        Ok(receiver.await.unwrap_or(Err(log::Error::Closed))?)
     }
 
     /// Makes the stores fit a log that has lost its end. They may have applied what is lost.

@@ -86,6 +86,9 @@ pub struct Options {
     pub weigher: fn(&[u8]) -> usize,
     /// Encrypts the entries of all new segments, and decrypts those of old ones.
     pub encryption: Option<Encryption>,
+    /// Whether a lane whose last segment has a heavily damaged frame is [cut](Log::cut) there, instead of being refused. That gives
+    /// up writes that were synced, so the log's groups must not go on as members of their former clusters.
+    pub cuts_at_damage: bool,
 }
 
 impl Default for Options {
@@ -104,6 +107,7 @@ impl Default for Options {
             observer: None,
             weigher: <[u8]>::len,
             encryption: None,
+            cuts_at_damage: false,
         }
     }
 }
@@ -227,6 +231,8 @@ pub(super) struct Shared {
     pub leftovers: Leftovers,
     pub damage: Damage,
     pub witness: Witness,
+    /// See [`Log::cut`].
+    pub cut: Option<Error>,
     /// The sequences of segments that wait for the writer to end them early.
     pub ending: Mutex<Vec<u64>>,
 }
@@ -298,7 +304,7 @@ impl Log {
         );
         let locked = prepare_dirs(&*files, &dir)?;
         let keeper = Keeper::open(&*files, &dir, &options)?;
-        let mut recovered = recover::recover(&*files, &dir, options.encryption.as_ref())?;
+        let mut recovered = recover::recover(&*files, &dir, &options)?;
         let witness = Witness::open(&*files, &dir, &recovered)?;
         let redone = std::mem::take(&mut recovered.redone);
         let cells = recovered.groups.iter().map(|(group, durable)| (*group, durable.cell.clone())).collect();
@@ -313,6 +319,7 @@ impl Log {
             leftovers: Leftovers::default(),
             damage: Damage::suspecting(&recovered.damaged),
             witness,
+            cut: recovered.cut.clone(),
             ending: Mutex::default(),
             cells: RwLock::new(cells),
             dir,

@@ -70,6 +70,7 @@
 mod commit;
 mod compact;
 mod correction;
+mod cut;
 mod erase;
 mod error;
 mod files;

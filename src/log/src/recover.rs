@@ -19,10 +19,12 @@ use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Encryption;
 
 use super::{
+    cut::{self, Cut},
     error::Error,
     files::Files,
     frame::{Head, Kind},
     group::{Cell, Hard},
+    handle::Options,
     queue::Action,
     run::{FrameAt, Frames, Index, Run},
     scan::{Scan, Scanned, scan},
@@ -47,6 +49,8 @@ pub(super) struct Recovered {
     pub ends: [(u64, u64); 2],
     /// The trims and truncations of a damaged last write that `groups` already reflect. They must be written again.
     pub redone: Vec<(GroupId, Action)>,
+    /// The damage at which a lane was cut.
+    pub cut: Option<Error>,
     /// Number of the next frame.
     pub number: u64,
     /// Life of this process.
@@ -74,14 +78,11 @@ struct LaneFound {
 }
 
 /// Recovers the log in `dir`. Writes nothing, so a crash during recovery changes nothing.
-pub(super) fn recover(
-    files: &dyn Files,
-    dir: &Path,
-    encryption: Option<&Encryption>,
-) -> Result<Recovered, Error> {
-    let lanes =
-        [read_lane(files, dir, Lane::Plain, encryption)?, read_lane(files, dir, Lane::Stream, encryption)?];
-    let hard = recover_hard(&lanes)?;
+pub(super) fn recover(files: &dyn Files, dir: &Path, options: &Options) -> Result<Recovered, Error> {
+    let lanes = [read_lane(files, dir, Lane::Plain, options)?, read_lane(files, dir, Lane::Stream, options)?];
+    let cuts: Vec<&Cut> = lanes.iter().filter_map(|lane| lane.scan.as_ref()?.cut.as_ref()).collect();
+    let cut = cuts.first().map(|cut| cut.error.clone());
+    let hard = recover_hard(&lanes, cut.is_some())?;
     let mut indexes = recover_indexes(&lanes);
     let mut groups = BTreeMap::new();
     let mut live: BTreeMap<u64, Live> = BTreeMap::new();
@@ -100,7 +101,10 @@ pub(super) fn recover(
     let mut redone = Vec::new();
     for (group, mut hard) in hard {
         let mut index = indexes.remove(&group).unwrap_or_default();
-        if let Some(lost) = lost_states.get(&group) {
+        if cut.is_some() {
+            // Nothing is written again: the checkpoint that confirms the cut has the result.
+            drop_freed_entries(&mut hard, &mut index, &cut::state_after(&cuts, group));
+        } else if let Some(lost) = lost_states.get(&group) {
             let actions = drop_freed_entries(&mut hard, &mut index, lost);
             redone.extend(actions.into_iter().map(|action| (group, action)));
         }
@@ -117,7 +121,7 @@ pub(super) fn recover(
     let suspects = lanes.iter().flat_map(|lane| suspects(lane, &groups)).collect();
     let damaged = lanes.iter().filter_map(damaged_segment).collect();
     let actives = lanes.map(|lane| active(lane, &groups));
-    Ok(Recovered { groups, actives, live, suspects, damaged, ends, redone, number, life, sequence })
+    Ok(Recovered { groups, actives, live, suspects, damaged, ends, redone, cut, number, life, sequence })
 }
 
 /// A write that is lost may have trimmed, truncated or removed a group, and the entries that it freed may be gone by now. This
@@ -181,12 +185,8 @@ fn numbers(lane: &LaneFound) -> impl Iterator<Item = u64> {
 }
 
 /// Reads the headers, the run tables and the last segment of a lane.
-fn read_lane(
-    files: &dyn Files,
-    dir: &Path,
-    lane: Lane,
-    encryption: Option<&Encryption>,
-) -> Result<LaneFound, Error> {
+fn read_lane(files: &dyn Files, dir: &Path, lane: Lane, options: &Options) -> Result<LaneFound, Error> {
+    let encryption = options.encryption.as_ref();
     let dir = lane_dir(dir, lane);
     let mut found = LaneFound::default();
     for name in files.list(&dir).map_err(Error::io("list", &dir))? {
@@ -216,7 +216,7 @@ fn read_lane(
         if last {
             found.sealed = runs.is_some();
             let sealed_end = trailer.filter(|_| runs.is_some()).map(|trailer| trailer.frames_end);
-            found.scan = Some(scan(segment, header, sealed_end)?);
+            found.scan = Some(scan(segment, header, sealed_end, options.cuts_at_damage)?);
         }
     }
     Ok(found)
@@ -259,8 +259,8 @@ fn read_header(
     }
 }
 
-/// Step 3.
-fn recover_hard(lanes: &[LaneFound; 2]) -> Result<BTreeMap<GroupId, Hard>, Error> {
+/// Step 3. If a lane `is_cut`, frames of the other lane may continue frames that are gone. Such frames are left out.
+fn recover_hard(lanes: &[LaneFound; 2], is_cut: bool) -> Result<BTreeMap<GroupId, Hard>, Error> {
     let newest = lanes.iter().filter_map(|lane| lane.segments.last()).max_by_key(|found| found.header.number);
     let Some(Found { segment, header }) = newest else { return Ok(BTreeMap::new()) };
     let bytes = segment.read(HEADER_BYTES, header.checkpoint_bytes as usize)?;
@@ -270,9 +270,13 @@ fn recover_hard(lanes: &[LaneFound; 2]) -> Result<BTreeMap<GroupId, Hard>, Error
         segment.corrupt(HEADER_BYTES, None, "the checksum of the checkpoint does not match")
     })?;
     for (segment, frame) in frames(lanes) {
-        if frame.head.number >= header.number {
-            replay(&mut groups, frame)
-                .map_err(|what| segment.corrupt(u64::from(frame.offset), Some(frame.head.group), what))?;
+        if frame.head.number < header.number {
+            continue;
+        }
+        if let Err(what) = replay(&mut groups, frame)
+            && !is_cut
+        {
+            return Err(segment.corrupt(u64::from(frame.offset), Some(frame.head.group), what));
         }
     }
     Ok(groups)

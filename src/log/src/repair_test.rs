@@ -237,3 +237,63 @@ fn a_log_that_has_lost_more_than_its_last_write_says_so_at_every_start() {
         }
     }
 }
+
+fn opened_with_cut(disk: &MemoryFiles) -> Log {
+    Log::open(Arc::new(disk.clone()), "/log", Options { cuts_at_damage: true, ..small() }).unwrap()
+}
+
+#[test]
+fn a_log_is_cut_at_heavy_damage_only_on_request_and_keeps_what_later_trims_have_left() {
+    let disk = MemoryFiles::new();
+    let log = filled(&disk, small());
+    let last = segments(&disk, "plain").pop().unwrap();
+    append(&log, G, 1, COUNT..COUNT + 1).unwrap();
+    let offset = last_written(&disk, &last);
+    let floor = Position::new(1, COUNT - 5);
+    ask(|done| log.trim(G, floor, done)).unwrap();
+    log.close();
+    assert_eq!(segments(&disk, "plain").last(), Some(&last));
+    damage_heavily(&disk, &last, offset);
+
+    let kept = Vec::from_iter(floor.index + 1..COUNT);
+    for confirms in [false, true] {
+        assert!(Log::open(Arc::new(disk.clone()), "/log", small()).is_err());
+        let log = opened_with_cut(&disk);
+        assert!(log.cut().is_some() && log.unknown_loss().is_some());
+        assert_eq!(indexes(&log, G, floor.index + 1), kept);
+        if confirms {
+            ask(|done| log.confirm_cut(done)).unwrap();
+        }
+        log.close();
+    }
+    let log = opened(&disk);
+    assert!(log.unknown_loss().is_none() && !mend_all(&log));
+    assert_eq!(indexes(&log, G, floor.index + 1), kept);
+}
+
+#[test]
+fn a_cut_in_one_lane_ends_the_groups_that_went_on_in_the_other() {
+    let disk = MemoryFiles::new();
+    let log = opened(&disk);
+    let other = GroupId(1);
+    ask(|done| log.set_lane(other, Lane::Stream, done)).unwrap();
+    append(&log, other, 1, 0..1).unwrap();
+    append(&log, G, 1, 0..1).unwrap();
+    append(&log, G, 1, 1..2).unwrap();
+    let last = segments(&disk, "plain").pop().unwrap();
+    let offset = last_written(&disk, &last);
+    append(&log, G, 1, 2..3).unwrap();
+    ask(|done| log.set_lane(G, Lane::Stream, done)).unwrap();
+    append(&log, G, 1, 3..4).unwrap();
+    append(&log, other, 1, 1..2).unwrap();
+    log.close();
+    damage_heavily(&disk, &last, offset);
+
+    let log = opened_with_cut(&disk);
+    ask(|done| log.confirm_cut(done)).unwrap();
+    append(&log, G, 2, 1..2).unwrap();
+    log.close();
+    let log = opened(&disk);
+    assert_eq!(log.state(G).unwrap().last, Some(Position::new(2, 1)));
+    assert_eq!([indexes(&log, G, 0), indexes(&log, other, 0)], [[0, 1], [0, 1]]);
+}

@@ -5,6 +5,7 @@ use watertable_core::model::id::GroupId;
 
 use super::{
     correction::correct_one_byte,
+    cut::Cut,
     erase::is_zeros,
     error::Error,
     frame::{self, FRAME_ALIGN, FRAME_HEADER_BYTES, Head, Kind, align, narrow},
@@ -31,18 +32,31 @@ pub(super) struct Scan {
     pub has_stale_tail: bool,
     /// Whether a frame has a wrong byte on the disk. The segment must then be repaired.
     pub is_damaged: bool,
+    /// Present if the frames end at heavier damage.
+    pub cut: Option<Cut>,
 }
 
 /// Reads every frame of a segment. If it is sealed, they must reach up to `sealed_end`. If not, they end at the first
 /// bad frame; an intact frame of a later write behind that one means damage. Damage is an error (`Corrupt`), unless it is
-/// one wrong byte in a frame.
-pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) -> Result<Scan, Error> {
+/// one wrong byte in a frame, or the segment is not sealed and the caller `may_cut`.
+pub(super) fn scan(
+    segment: &Segment,
+    header: &Header,
+    sealed_end: Option<u64>,
+    may_cut: bool,
+) -> Result<Scan, Error> {
     let start = header.frames_start();
     let length = segment.file.length().map_err(Error::io("measure", &segment.path))?;
     let end = sealed_end.unwrap_or(segment.capacity).min(length);
     let mut bytes = segment.read(start, end.saturating_sub(start) as usize)?;
-    let mut scan =
-        Scan { frames: Vec::new(), end: start, life: header.life, has_stale_tail: false, is_damaged: false };
+    let mut scan = Scan {
+        frames: Vec::new(),
+        end: start,
+        life: header.life,
+        has_stale_tail: false,
+        is_damaged: false,
+        cut: None,
+    };
     let mut next_number = header.number;
     loop {
         let at = (scan.end - start) as usize;
@@ -54,6 +68,10 @@ pub(super) fn scan(segment: &Segment, header: &Header, sealed_end: Option<u64>) 
             };
             let is_corrected = decoded.is_none()
                 && bytes.get_mut(at..).is_some_and(|rest| correct_one_byte(rest, segment.seed));
+            if !is_corrected && may_cut && sealed_end.is_none() {
+                scan.cut = Some(Cut::new(damage, &bytes[at..], segment.seed));
+                break;
+            }
             if !is_corrected {
                 return Err(damage);
             }
@@ -124,7 +142,7 @@ fn check_torn(
     start: u64,
 ) -> Result<(), Error> {
     let bad = (scan.end - start) as usize;
-    for at in (bad + FRAME_ALIGN..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(FRAME_ALIGN) {
+    for at in (bad + FRAME_ALIGN..=bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(FRAME_ALIGN) {
         let rest = &bytes[at..];
         if rest[..4] == [0; 4] {
             continue;

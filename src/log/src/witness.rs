@@ -72,7 +72,7 @@ impl Witness {
         let stored = read_checked(files, &dir.join(LOST_FILE)).and_then(|bytes| decode_checkpoint(&bytes));
         let stored = stored.unwrap_or_default();
         let mut state = State { lost: stored.clone(), ..State::default() };
-        let mut unknown_loss = None;
+        let mut unknown_loss = recovered.cut.clone();
         let witnessed =
             read_checked(files, &dir.join(WITNESS_FILE)).and_then(decode_writes).unwrap_or_default();
         for (lane, write) in Lane::ALL.into_iter().zip(witnessed) {

@@ -120,7 +120,7 @@ pub enum StartError {
     /// The log is damaged where a start needs it.
     #[error(
         "{0}. Do not start this node on it: check the disk, set the whole data directory aside (never the log alone), and join \
-         the cluster as a new node. If there is no other node, see \"Corruption\" in docs/recovery.md"
+         the cluster as a new node. If no other node can start, see \"Corruption\" in docs/recovery.md"
     )]
     DamagedLog(log::Error),
     /// The stores do not open.

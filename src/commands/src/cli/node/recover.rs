@@ -121,6 +121,14 @@ async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> R
     is_confirmed.then_some(()).ok_or_else(|| Error::Invalid(advice.to_owned()))
 }
 
+fn cut_warning(survey: &Survey) -> Option<String> {
+    let damage = survey.log_damage.as_ref()?;
+    Some(format!(
+        "The log is damaged: {damage}. Recovery cuts the log there, and loses the later changes in that file, even acknowledged \
+         ones, unless the stores already have them. Copy the data directory first."
+    ))
+}
+
 fn show(survey: &Survey) -> Result<(), Error> {
     let others: Vec<String> =
         survey.others.iter().map(|(node, address)| format!("{node} ({address})")).collect();
@@ -147,6 +155,9 @@ fn show(survey: &Survey) -> Result<(), Error> {
     });
     print_table(["table", "partitions here", "newest change here", "complete until", ""], rows)?;
     print_line("")?;
+    if let Some(warning) = cut_warning(survey) {
+        print_line(&warning)?;
+    }
     if survey.is_damaged {
         print_line(
             "The item store is damaged. If a table is still unreadable after recovery, restore it from a backup.",
@@ -218,8 +229,10 @@ fn to_json(survey: &Survey, recovered: Option<&str>) -> serde_json::Value {
         })
     });
     let has_others = !survey.others.is_empty();
+    let mut warnings = Vec::from_iter(has_others.then(|| MISSED_CHANGE_WARNING.to_owned()));
+    warnings.extend(cut_warning(survey));
     json!({
-        "warnings": Vec::from_iter(has_others.then_some(MISSED_CHANGE_WARNING)),
+        "warnings": warnings,
         "node": survey.node.0, "cluster": survey.cluster_id, "newCluster": recovered,
         "lostNodes": survey.others.iter().map(|(node, _)| node.0).collect::<Vec<_>>(),
         "tables": tables.collect::<Vec<_>>(), "transactions": transactions_json(&survey.transactions),
