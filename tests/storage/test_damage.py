@@ -9,10 +9,12 @@ from damage import (
     BadDisk,
     create_brief,
     damage_items,
+    fill,
     flip_bit,
     item_file,
     quarantined,
     stop,
+    stopped,
     store_flags,
     wait_for_cuts,
     wait_for_repair,
@@ -58,6 +60,7 @@ def test_damage_is_reported_after_a_restart(node):
         with fails("InternalServerError"):
             node.scan("bad")
         assert metric(node, "storage_damaged")
+        node.wait(lambda: HAS_ONLY_REPLICA in node.log())
     with node:
         assert metric(node, "storage_damaged")
         assert node.scan("kept", ConsistentRead=True) == KEPT
@@ -67,9 +70,35 @@ def test_a_node_keeps_its_only_copy_while_its_catalog_catches_up(tmp_path):
     with Served(tmp_path, *store_flags("encrypted", tmp_path)) as node:
         names = [node.create(KEPT[:1]) for _ in range(10)]
     (node.data / "items/redb.damaged").touch()
+    # With room, the node would replace its files, and never ask whether it may discard them.
+    BadDisk(node).leave_no_room()
     with node:
-        node.wait(lambda: HAS_ONLY_REPLICA in node.log())
+        node.wait(lambda: HAS_NO_ROOM in node.log())
         assert node.scan(names[0], ConsistentRead=True) == KEPT[:1]
+
+
+def states_offset(content):
+    return content.rindex(b"\xa5state") + 3
+
+
+def filter_offset(content):
+    """The header of a block begins with these letters, and then its type. A header is read whenever its block is."""
+    return content.rindex(b"LSM\x03\x02") + 10
+
+
+@pytest.mark.parametrize("offset_in", [states_offset, filter_offset])
+def test_a_single_node_repairs_damage_outside_of_its_items_before_a_start_meets_it(tmp_path, offset_in):
+    with Served(tmp_path) as node:
+        written = fill([node], "orders")
+        file = item_file(node)
+        flip_bit(file, offset_in(file.read_bytes()))
+        node.run("cluster", "scrub", code=1)
+        wait_for_repair(node)
+        with stopped(node):
+            pass
+        assert node.scan("orders", ConsistentRead=True) == written
+        node.db.put_item(TableName="orders", Item=written[0])
+    assert not quarantined(node)
 
 
 @pytest.mark.parametrize("file", ["version", "keyspaces/0/current", "keyspaces/1/current"])
@@ -187,7 +216,7 @@ def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
             without_retries(behind).put_item(TableName="bad", Item=items("new")[0])
 
 
-def test_recover_keeps_a_condemned_store_until_new_nodes_have_its_items(tmp_path):
+def test_recover_keeps_a_condemned_store(tmp_path):
     with Served(tmp_path / "1") as node:
         name = node.create(KEPT)
         stop(node)
@@ -195,14 +224,8 @@ def test_recover_keeps_a_condemned_store_until_new_nodes_have_its_items(tmp_path
     run("recover", "--data", node.data, "--yes")
     assert not quarantined(node)
     with node:
-        node.wait(lambda: HAS_ONLY_REPLICA in node.log())
-        others = [Served(tmp_path / folder, "--join", node.address) for folder in "23"]
-        with contextlib.ExitStack() as stack:
-            for other in others:
-                other.start()
-                stack.callback(other.kill)
-            wait_for_repair(node)
-            assert node.scan(name, ConsistentRead=True) == KEPT
+        wait_for_repair(node)
+        assert node.scan(name, ConsistentRead=True) == KEPT
 
 
 def test_a_catalog_that_is_behind_its_log_is_refused(tmp_path):

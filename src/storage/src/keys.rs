@@ -37,6 +37,10 @@ const SEPARATOR_BEFORE_ITEMS: &[u8] = b"h~";
 const SEPARATOR_AFTER_ITEMS: &[u8] = b"j";
 /// With its key, this fills a block of 4 KiB. A larger value would go to a blob file of fjall.
 static SEPARATOR_VALUE: [u8; 4095] = [0; 4095];
+/// No item key is as high as this, because each begins with the numbers of a space and a table. The separator's key would be a
+/// simpler bound. But fjall would then also read the block after the separator, and damage to the states would look like damage
+/// to the last items.
+static ABOVE_ITEM_KEYS: [u8; 256] = [0xff; 256];
 
 const NO_END: u8 = 0;
 /// Written by versions with one range for each group.
@@ -79,7 +83,7 @@ pub(super) fn item_bounds(from: Bound<&[u8]>, to: Bound<&[u8]>) -> (Bound<Bytes>
     let to = match to {
         Bound::Included(key) => Bound::Included(item(key)),
         Bound::Excluded(key) => Bound::Excluded(item(key)),
-        Bound::Unbounded => Bound::Excluded(Bytes::from_static(&[ITEM + 1])),
+        Bound::Unbounded => Bound::Excluded(item(&ABOVE_ITEM_KEYS)),
     };
     (from, to)
 }

@@ -17,7 +17,8 @@ const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3600 * 1000;
 
 const REPAIR_ADVICE: &str = "The node repairs that from the other replicas. Check its disk.";
 const NO_REPAIR_ADVICE: &str = "Start the other nodes, if there are any. Otherwise check the disk, and move to a new node: \
-                                restore the damaged tables from a backup, and export the others.";
+                                restore the damaged tables from a backup, and export the others. Export before you restart \
+                                this node, because a damaged store may not open again.";
 
 pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use watertable_core::model::id::GroupId;
 
 use super::{
-    Store, holes_writes,
+    Store, StoreView, holes_writes,
     probe::{WholeEngine, end_of_damage},
 };
 use crate::{
@@ -99,9 +99,8 @@ impl Salvage {
         }
         let view = store.as_of_now();
         let mut writes = Writes::new();
-        // A get reads only the newest block with its key, while a range would read the older ones, too.
         for key in groups.iter().map(|group| keys::state(*group)) {
-            let state = catch_damage("read a state", || view.disk.get(&key))?;
+            let state = read_state(&view, &key)?;
             writes.insert(key, state);
         }
         for (group, ranges) in view.hidden.groups() {
@@ -187,6 +186,23 @@ impl Salvage {
         store.damage.on_replaced();
         Ok(Salvaged::Wholly)
     }
+}
+
+/// Reads a state in one of two ways, because each needs blocks that the other does not. A get reads the Bloom filters, and only the
+/// newest block with its key. A range reads no filter, but the older blocks, too.
+fn read_state(view: &StoreView, key: &Bytes) -> Result<Option<Bytes>, Error> {
+    if let Ok(state) = catch_damage("read a state", || view.disk.get(key)) {
+        return Ok(state);
+    }
+    let mut state = None;
+    let bounds = (Bound::Included(key.clone()), Bound::Included(key.clone()));
+    catch_damage("read a state", || {
+        view.disk.range(bounds, false, &mut |_, value| {
+            state = Some(Bytes::copy_from_slice(value));
+            ControlFlow::Break(())
+        })
+    })?;
+    Ok(state)
 }
 
 fn begin_noting(store: &Store, bounds: Bounds) -> bool {

@@ -175,7 +175,10 @@ async fn fetch_items(node: &Node, group: GroupId) -> io::Result<bool> {
     let Some(partition) = partition else { return Ok(false) };
     let others: Vec<_> = partition.holders().iter().filter(|other| **other != node.id()).collect();
     if others.is_empty() {
-        return Err(io::Error::other("its items are lost, and there is no other replica to get them from"));
+        return Err(io::Error::other(
+            "its items are lost, and there is no other replica to get them from. See \"An item store that does not open\" in \
+             docs/recovery.md",
+        ));
     }
     let Partition { table, range, .. } = *partition;
     let mut machine = PartitionMachine::open(group, table, range, node.items().clone(), node.log().clone())?;

@@ -21,17 +21,27 @@ const SALVAGE_PAUSE: Duration = Duration::from_secs(600);
 
 const SWITCH_PAUSE: Duration = Duration::from_millis(500);
 const NO_ROOM: &str = "the disk has no room for a copy";
+const ONLY_REPLICA: &str = "it has the only replica of some partitions, and a copy would lack items";
+
+/// What earlier attempts to copy the store have shown.
+#[derive(Default)]
+struct Attempts {
+    /// How many have failed in a row, and when the last did.
+    failed: Option<(u32, Instant)>,
+    /// Whether a copy was given up because of its holes. Another copy would have the same holes.
+    has_met_holes: bool,
+}
 
 /// Repairs the store until the node stops.
 pub(super) async fn run(node: Node) {
     // Until the node is ready, its catalog may lack the partitions whose only replica is here.
     node.ready().await;
     let repairs = &node.shared.repairs;
-    let mut failed_salvages = None;
+    let mut attempts = Attempts::default();
     let mut backoff = Backoff::default();
     loop {
         repairs.items_due.notified().await;
-        let Err(reason) = repair(&node, &mut failed_salvages, &mut backoff).await else {
+        let Err(reason) = repair(&node, &mut attempts, &mut backoff).await else {
             repairs.state().item_failures = 0;
             continue;
         };
@@ -44,17 +54,14 @@ pub(super) async fn run(node: Node) {
     }
 }
 
-/// `failed_salvages`: how many have failed in a row, and when the last did. Errors: why the store is still damaged.
-async fn repair(
-    node: &Node,
-    failed_salvages: &mut Option<(u32, Instant)>,
-    backoff: &mut Backoff,
-) -> Result<(), String> {
+/// Errors: why the store is still damaged.
+async fn repair(node: &Node, attempts: &mut Attempts, backoff: &mut Backoff) -> Result<(), String> {
     let was_damaged = node.items().is_damaged();
     if node.items().repair().has_damaged_files() {
         if coming_holes(node).await?.is_none() {
-            try_to_copy(node, failed_salvages).await?;
+            try_to_copy(node, attempts).await?;
         }
+        cancel_if_holes_would_stay(node, attempts).await?;
         switch_to_new_files(node, backoff).await?;
     }
     refill::refill_all(node).await?;
@@ -66,10 +73,10 @@ async fn repair(
 }
 
 /// Copies all that can be read to new files, unless something speaks against that. The node then stops, if that is safe.
-async fn try_to_copy(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) -> Result<(), String> {
+async fn try_to_copy(node: &Node, attempts: &mut Attempts) -> Result<(), String> {
     let is_resting =
-        failed_salvages.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
-    let obstacle = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed"));
+        attempts.failed.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
+    let obstacle = obstacle_to_salvage(node, attempts).or(is_resting.then_some("copying it has failed"));
     let lacks_room = obstacle == Some(NO_ROOM);
     let missing_bytes = if lacks_room { missing_bytes(node) } else { 0 };
     node.shared.repairs.state().missing_bytes = missing_bytes;
@@ -78,18 +85,33 @@ async fn try_to_copy(node: &Node, failed_salvages: &mut Option<(u32, Instant)>) 
         return Err(format!("the store cannot be repaired in place, because {obstacle}"));
     }
     let copied = copy(node).await;
-    let count = failed_salvages.map_or(0, |(count, _)| count);
-    *failed_salvages = copied.is_err().then(|| (count + 1, Instant::now()));
+    let count = attempts.failed.map_or(0, |(count, _)| count);
+    attempts.failed = copied.is_err().then(|| (count + 1, Instant::now()));
     copied
 }
 
-fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
+/// A hole is wider than the damage. So a node whose holes nobody could refill uses its copy only if that has no hole. Such a copy is
+/// worth making: damage outside of the items can keep the store from opening at the next start.
+async fn cancel_if_holes_would_stay(node: &Node, attempts: &mut Attempts) -> Result<(), String> {
+    let has_holes = coming_holes(node).await?.is_some_and(|holes| !holes.is_empty());
+    if !has_holes || !has_only_replica(node) {
+        return Ok(());
+    }
+    attempts.has_met_holes = true;
+    cancel(node).await?;
+    Err(format!("the store cannot be repaired in place, because {ONLY_REPLICA}"))
+}
+
+fn has_only_replica(node: &Node) -> bool {
     let catalog = node.catalog();
-    let has_only_replica = catalog.partitions.values().any(|partition| partition.holders() == [node.id()]);
-    if catalog.nodes.len() == 1 || has_only_replica {
-        // A hole is wider than the damage, and nobody could refill it.
-        Some("it has the only replica of some partitions")
-    } else if catalog.format < format::REPAIRS {
+    catalog.nodes.len() == 1
+        || catalog.partitions.values().any(|partition| partition.holders() == [node.id()])
+}
+
+fn obstacle_to_salvage(node: &Node, attempts: &Attempts) -> Option<&'static str> {
+    if attempts.has_met_holes && has_only_replica(node) {
+        Some(ONLY_REPLICA)
+    } else if node.catalog().format < format::REPAIRS {
         Some("some nodes run an older version")
     } else if !node.items().repair().can_salvage() {
         Some("its engine cannot do that")
@@ -162,12 +184,16 @@ async fn cancel_if_packed(node: &Node) -> Result<(), String> {
     if !node.log().is_packed() {
         return Ok(());
     }
+    cancel(node).await?;
+    Err("the disk has filled up".to_owned())
+}
+
+async fn cancel(node: &Node) -> Result<(), String> {
     let cancel = |store: &dyn Repair| {
         store.cancel_salvage();
         Ok(())
     };
-    on_store(node, cancel).await?;
-    Err("the disk has filled up".to_owned())
+    on_store(node, cancel).await
 }
 
 /// Runs a call of the store that may wait for the disk.
