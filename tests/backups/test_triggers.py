@@ -394,7 +394,9 @@ def test_a_restore_goes_on_after_its_node_and_its_command_are_killed(site, new_s
         chunk.write_bytes(content)
 
     new.restart()
-    assert "trigger verify is restored" in new.run(*restore)
+    said = new.run(*restore)
+    # The node goes on by itself, and may have finished before the command has begun.
+    assert "trigger verify is restored" in said or "table users was restored earlier" in said
     assert new.users() == EARLY + WAITING
     new.run("trigger", "resume", "verify")
     new.sign_up(NEW)
