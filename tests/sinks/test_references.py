@@ -106,6 +106,22 @@ def test_an_order_waits_only_as_long_as_its_customer_is_refused(node, postgres, 
     until("the mirrors are right", shop.is_mirrored)
 
 
+def test_a_sink_names_the_failure_that_keeps_a_needed_customer_from_being_retried(node, postgres, start):
+    shop = Shop(node, postgres)
+    on_failure = shop.orders.on_failure
+    with refusing_all(postgres, shop.customers), refusing_all(postgres, shop.orders):
+        shop.customers.put({"id": "cy"})
+        shop.orders.put({"id": "orphan", "customer": "nobody"})
+        shop.sink(*on_failure)
+    shop.orders.put({"id": "second", "customer": "cy"})
+
+    sink = start([node], *shop.words, *on_failure)
+    problem = problem_with(sink, "once the items satisfy this constraint")["problem"]
+    assert "(cy)" in problem and "(nobody)" in problem
+    shop.orders.delete(id="orphan")
+    until("the mirrors are right", shop.is_mirrored)
+
+
 def test_a_violation_by_other_items_does_not_end_the_retries(node, postgres, start):
     shop = Shop(node, postgres)
     on_failure = shop.orders.on_failure

@@ -48,7 +48,7 @@ def test_other_items_that_are_accepted_do_not_end_the_wait(node, postgres, start
     # The sink writes only the last change of each item, so the next process meets no streak.
     for item in numbered(30, n=3):
         table.put(item, {"id": f"new {item['id']}", "region": "north"})
-    second = start([node], table, "--to", postgres.url, *table.on_failure, "--max-refused", "20")
+    second = start([node], table, "--to", postgres.url, *table.on_failure)
     until("the sink has decided", lambda: {"WAITING", "FOLLOWING"} & {report["phase"] for report in second.reports()})
     assert table.failed_ids() == failed
     assert len(postgres.items(table)) == 30 - len(failed)

@@ -172,7 +172,10 @@ impl<'a> Process<'a> {
 
     async fn run_sessions(&self, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<End, Error> {
         let mut delay = RETRY_DELAY;
+        // Why the session before the present one has failed, if it had the failure table's items.
+        let mut retry_error = None;
         loop {
+            let last_retry_error: Option<String> = retry_error.take();
             let (problem, next_delay) = match self.session(stop.as_mut()).await {
                 Ok(SessionEnd::Done(end)) => return Ok(end),
                 Ok(SessionEnd::Again) => continue,
@@ -191,6 +194,7 @@ impl<'a> Process<'a> {
                     if !self.is_retry && self.passes.lock().await.abandon_if_retrying() =>
                 {
                     let problem = format!("a commit with the failure table's items has failed: {why}");
+                    retry_error = Some(why);
                     if self.wait(problem, RETRY_DELAY, stop.as_mut()).await.is_break() {
                         return Ok(End::Interrupted);
                     }
@@ -202,10 +206,7 @@ impl<'a> Process<'a> {
                     if self.options.failure_table.is_some() && !self.options.until_idle =>
                 {
                     self.passes.lock().await.begin_all_for_constraint(self.options.tables.len());
-                    let why = format!(
-                        "{why}. The sink goes on once the items satisfy this constraint, and none that it needs is refused"
-                    );
-                    (why, REFUSING_DELAY_MAX.min(delay * 2))
+                    (explain_violation(&why, last_retry_error.as_deref()), REFUSING_DELAY_MAX.min(delay * 2))
                 }
                 Err(error) => return Err(error),
             };
@@ -294,5 +295,18 @@ impl<'a> Process<'a> {
         };
         let _ = timeout(CLOSE_TIMEOUT, destination.close()).await; // or a standby takes over some seconds later
         end
+    }
+}
+
+/// `retry_error`: why the same changes have failed together with the failure table's items.
+fn explain_violation(why: &str, retry_error: Option<&str>) -> String {
+    let problem = format!(
+        "{why}. The sink goes on once the items satisfy this constraint, and none that it needs is refused"
+    );
+    match retry_error.filter(|retry_error| *retry_error != why) {
+        Some(retry_error) => {
+            format!("{problem}. With the failure table's items, the error is: {retry_error}")
+        }
+        None => problem,
     }
 }

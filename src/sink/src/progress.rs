@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use watertable_core::model::TableName;
 
-use crate::{Error, change::Key, definition::Table};
+use crate::{Error, change::Key, definition::Table, suspects::SavedSuspects};
 
 /// The form that version 0.4 has, and the form with options that 0.4 would ignore.
 const FIRST_VERSION: u32 = 1;
@@ -41,9 +41,9 @@ pub(crate) struct Progress {
     /// Hashes of the keys that were refused since the last item was accepted: see `refusals`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<u64>,
-    /// Hashes of the keys whose refusals have shown that the destination is broken: see `suspects`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub suspects: Vec<u64>,
+    /// Present while the destination counts as broken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspects: Option<SavedSuspects>,
     /// Whether `sentinels` is kept up to date. Version 0.4 does not do that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_sentinels: bool,
@@ -92,7 +92,7 @@ impl Progress {
             due: None,
             sentinels: Vec::new(),
             refused: Vec::new(),
-            suspects: Vec::new(),
+            suspects: None,
             has_sentinels: false,
             failure_table: None,
             has_failures: false,

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     change::{Change, Key},
     destination::Refusal,
-    suspects::Suspects,
+    suspects::{SavedSuspects, Suspects},
 };
 
 /// The progress keeps no more hashes of refused keys than this.
@@ -37,8 +37,8 @@ impl From<Refusal<'_>> for Held {
 pub(crate) struct Refusals {
     /// Whether a change replaces the earlier ones of its key.
     is_mirror: bool,
-    /// The length of a streak that shows a broken destination. `None`: no streak does.
-    streak_max: Option<usize>,
+    /// The length of a streak that shows a broken destination. 0: no streak does.
+    refused_max: usize,
     held: BTreeMap<Key, Vec<Held>>,
     /// Hashes of the keys that were refused since the destination has last accepted an item. A hot key counts once.
     streak: BTreeSet<u64>,
@@ -52,20 +52,21 @@ fn hash_of(Key(values): &Key) -> u64 {
 }
 
 impl Refusals {
-    /// `refused_max`: as `--max-refused`. `streak` and `suspects`: as they were [saved](Self::saved_streak).
-    pub(crate) fn new(is_mirror: bool, refused_max: usize, streak: &[u64], suspects: &[u64]) -> Self {
-        let mut refusals = Self {
+    /// `streak` and `suspects`: as they were [saved](Self::saved_streak).
+    pub(crate) fn new(
+        is_mirror: bool,
+        refused_max: usize,
+        streak: &[u64],
+        suspects: Option<&SavedSuspects>,
+    ) -> Self {
+        Self {
             is_mirror,
-            streak_max: (refused_max > 0).then_some(refused_max),
+            refused_max,
             held: BTreeMap::new(),
             streak: streak.iter().copied().collect(),
             held_of_streak: BTreeSet::new(),
-            suspects: Suspects::default(),
-        };
-        if refusals.streak_max.is_some() {
-            refusals.suspects.add(suspects.iter().copied());
+            suspects: Suspects::load(suspects, refused_max),
         }
-        refusals
     }
 
     /// Takes the result of a write.
@@ -85,12 +86,12 @@ impl Refusals {
             } else if change.body.is_some() {
                 self.streak.clear();
                 self.held_of_streak.clear();
-                self.suspects.on_accepted(hash);
+                self.suspects.on_resolved(hash);
             } else {
                 // A broken destination may well accept deletions.
                 self.streak.remove(&hash);
                 self.held_of_streak.remove(&hash);
-                self.suspects.on_deleted(hash);
+                self.suspects.on_resolved(hash);
             }
         }
         for refusal in refusals {
@@ -101,9 +102,15 @@ impl Refusals {
     fn on_refused(&mut self, hash: u64) {
         self.streak.insert(hash);
         self.held_of_streak.insert(hash);
-        if self.streak_max.is_some_and(|streak_max| self.streak.len() >= streak_max) {
-            self.suspects.add(std::mem::take(&mut self.held_of_streak));
+        if self.is_streak_too_long() || !self.suspects.is_empty() {
+            for hash in std::mem::take(&mut self.held_of_streak) {
+                self.suspects.on_refused(hash);
+            }
         }
+    }
+
+    fn is_streak_too_long(&self) -> bool {
+        self.refused_max > 0 && self.streak.len() >= self.refused_max
     }
 
     /// Drops the refused changes of a key, because a deletion has replaced them.
@@ -114,7 +121,8 @@ impl Refusals {
 
     /// Whether the held changes must wait, because the destination counts as broken.
     pub(crate) fn is_destination_broken(&self) -> bool {
-        !self.suspects.is_empty() && !self.held.is_empty()
+        let is_suspect = self.is_streak_too_long() || !self.suspects.is_empty();
+        is_suspect && !self.held.is_empty()
     }
 
     /// To be called when all changes so far are written, and none is held. A suspect that has not come again will not come.
@@ -123,8 +131,13 @@ impl Refusals {
         self.suspects = Suspects::default();
     }
 
-    pub(crate) fn saved_suspects(&self) -> Vec<u64> {
-        self.suspects.iter().take(SAVED_MAX).collect()
+    /// To be called before a commit moves the position.
+    pub(crate) fn on_committing(&mut self) {
+        self.suspects.forget_resolved();
+    }
+
+    pub(crate) fn saved_suspects(&self) -> Option<SavedSuspects> {
+        self.suspects.save(self.refused_max)
     }
 
     pub(crate) fn saved_streak(&self) -> Vec<u64> {
@@ -165,12 +178,12 @@ mod tests {
 
     #[test]
     fn only_an_accepted_item_ends_a_streak() {
-        let mut refusals = Refusals::new(true, 10, &[], &[]);
+        let mut refusals = Refusals::new(true, 10, &[], None);
         write(&mut refusals, "a! b+ c! x- d!");
         write(&mut refusals, "d!");
         assert_eq!((refusals.streak.len(), refusals.held().count()), (2, 3));
 
-        let mut resumed = Refusals::new(true, 10, &refusals.saved_streak(), &[]);
+        let mut resumed = Refusals::new(true, 10, &refusals.saved_streak(), None);
         write(&mut resumed, "e! c-");
         assert_eq!(resumed.streak.len(), 2, "a deleted item no longer counts");
         write(&mut resumed, "f+");
@@ -179,27 +192,50 @@ mod tests {
 
     #[test]
     fn a_destination_is_broken_until_it_accepts_half_of_the_items_of_a_long_streak() {
-        let mut refusals = Refusals::new(true, 3, &[], &[]);
+        let mut refusals = Refusals::new(true, 3, &[], None);
         write(&mut refusals, "a! b! x+");
         assert!(!refusals.is_destination_broken());
         write(&mut refusals, "c! d! e! f! y+ z+");
         assert!(refusals.is_destination_broken(), "other items prove nothing");
 
         // The next session may get the same changes in an order that has no long streak.
-        let mut resumed = Refusals::new(true, 3, &[], &refusals.saved_suspects());
+        let mut resumed = Refusals::new(true, 3, &[], refusals.saved_suspects().as_ref());
         write(&mut resumed, "c! y+ d! z+ e+");
         assert!(resumed.is_destination_broken());
         write(&mut resumed, "f+");
         assert!(!resumed.is_destination_broken());
 
-        let mut without_limit = Refusals::new(true, 0, &[], &refusals.saved_suspects());
-        write(&mut without_limit, "c! d! e! f!");
-        assert!(!without_limit.is_destination_broken());
+        for refused_max in [0, 5] {
+            let mut lenient = Refusals::new(true, refused_max, &[], refusals.saved_suspects().as_ref());
+            write(&mut lenient, "c! d! e! f!");
+            assert!(!lenient.is_destination_broken());
+        }
+    }
+
+    #[test]
+    fn items_that_are_refused_during_the_wait_keep_it_from_ending_with_one_deletion() {
+        let mut refusals = Refusals::new(true, 2, &[], None);
+        write(&mut refusals, "a!");
+        refusals.take_held();
+        write(&mut refusals, "b! x+ c! y+ d! z+ b-");
+        assert!(refusals.is_destination_broken());
+    }
+
+    #[test]
+    fn bad_items_that_are_deleted_one_in_each_session_add_up() {
+        let mut saved = None;
+        let sessions = ["a! b! c! d! x+", "b! c! d! x+ a-", "c! d! x+ a- b-"].map(|words| {
+            let mut refusals = Refusals::new(true, 4, &[], saved.as_ref());
+            write(&mut refusals, words);
+            saved = refusals.saved_suspects();
+            refusals.is_destination_broken()
+        });
+        assert_eq!(sessions, [true, true, false]);
     }
 
     #[test]
     fn items_in_the_failure_table_keep_no_destination_broken() {
-        let mut refusals = Refusals::new(true, 3, &[], &[]);
+        let mut refusals = Refusals::new(true, 3, &[], None);
         write(&mut refusals, "a! b!");
         refusals.take_held();
         write(&mut refusals, "c!");
@@ -211,7 +247,7 @@ mod tests {
     #[test]
     fn a_later_change_replaces_a_refused_one_only_in_a_mirror() {
         for (is_mirror, held) in [(true, 0), (false, 1)] {
-            let mut refusals = Refusals::new(is_mirror, 10, &[], &[]);
+            let mut refusals = Refusals::new(is_mirror, 10, &[], None);
             write(&mut refusals, "a!");
             write(&mut refusals, "a+");
             assert_eq!(refusals.take_held().len(), held);

@@ -82,7 +82,7 @@ impl<'a> Writer<'a> {
         let is_mirror = options.address.kind.is_mirror();
         status.send_modify(|status| status.tables.iter_mut().for_each(|table| table.repeats.on_session()));
         let refusals = |progress: &Progress| {
-            Refusals::new(is_mirror, options.refused_max, &progress.refused, &progress.suspects)
+            Refusals::new(is_mirror, options.refused_max, &progress.refused, progress.suspects.as_ref())
         };
         Self {
             client,
@@ -427,6 +427,7 @@ impl<'a> Writer<'a> {
             }
             progress.position = Some(checkpoint.position.clone());
             progress.resolved_ms = checkpoint.resolved_ms;
+            self.refusals[table].on_committing();
             progress.refused = self.refusals[table].saved_streak();
             progress.suspects = self.refusals[table].saved_suspects();
         }
