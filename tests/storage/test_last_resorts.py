@@ -197,3 +197,29 @@ def test_recover_continues_with_one_of_three_nodes_that_all_refuse_their_logs(tm
         run("recover", "--data", survivor.data, "--yes")
         survivor.restart()
         assert survivor.scan("orders", ConsistentRead=True) == WRITTEN
+
+
+def test_recover_keeps_the_flushed_items_of_partitions_that_began_after_the_cut(tmp_path):
+    with Served(tmp_path) as node:
+        node.create(WRITTEN, TableName="before_the_cut")
+        node.create(WRITTEN, TableName="streamed", StreamSpecification=STREAM)
+        node.create(WRITTEN, TableName="parted")
+        node.run("table", "split", "parted")
+        stop(node)
+    # The catalog's entry for the first table precedes all entries of all partitions.
+    segment = max(node.data.glob("log/plain/*.segment"))
+    offset = segment.read_bytes().index(b"before_the_cut")
+    flip_bit(segment, offset)
+    flip_bit(segment, offset + 1)
+
+    assert "will be empty" not in run("recover", "--data", node.data, "--yes")
+    with node, contextlib.ExitStack() as stack:
+        others = [Served(tmp_path / name, "--join", node.address) for name in ("second", "third")]
+        for other in others:
+            other.start()
+            stack.callback(other.kill)
+        wait_until_well(node)
+        node.run("cluster", "scrub")
+        for table in ("before_the_cut", "streamed", "parted"):
+            assert node.scan(table, ConsistentRead=True) == WRITTEN
+            put_all(node, table, WRITTEN)

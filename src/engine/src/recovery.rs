@@ -253,8 +253,10 @@ impl Recovery {
             let catalog = LogStore::new(self.log.clone(), GroupId::CATALOG);
             catalog.restart_at(applied).await.map_err(io_error("the log cannot be written"))?;
         }
-        // The survey has counted a partition without a log as one that this node does not have.
-        for group in self.items.groups()?.into_iter().filter(|group| self.log.state(*group).is_none()) {
+        // The survey has counted these partitions as ones that this node does not have.
+        let is_absent =
+            |group: &GroupId| self.log.state(*group).is_none() && !self.replicas.contains_key(group);
+        for group in self.items.groups()?.into_iter().filter(is_absent) {
             let partition = self.catalog.partitions.get(&group);
             let ranges = partition.map(|partition| all_ranges(partition.table, partition.range));
             self.items.remove(group, &ranges.unwrap_or_default())?;

@@ -183,7 +183,7 @@ impl Writer {
         for (last, sequence) in self.shared.counters.lasts.iter().zip(kept) {
             last.store(sequence.unwrap_or(0), Ordering::Release);
         }
-        let is_dead = |live: &Live| live.sealed && live.runs == 0;
+        let is_dead = |live: &Live| live.sealed && live.runs == 0 && !self.has_unconfirmed_cut;
         let dead: Vec<u64> = self
             .live
             .iter()

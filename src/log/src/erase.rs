@@ -213,7 +213,9 @@ impl Writer {
             match self.roll_early(lane) {
                 // No append has failed, so none is refused. The segment stays due.
                 Err(Error::Full { .. }) => {}
-                rolled => rolled?,
+                Err(error) => return Err(error),
+                // The new segment's checkpoint has the groups as they are after a cut.
+                Ok(()) => self.has_unconfirmed_cut = false,
             }
         }
         Ok(())

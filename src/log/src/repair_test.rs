@@ -273,6 +273,12 @@ fn a_log_is_cut_at_heavy_damage_only_on_request_and_keeps_what_later_trims_have_
 
 #[test]
 fn a_cut_in_one_lane_ends_the_groups_that_went_on_in_the_other() {
+    cut_before_a_change_of_lanes(1);
+    // These fill segments, so that the other lane has the newest checkpoint.
+    cut_before_a_change_of_lanes(COUNT);
+}
+
+fn cut_before_a_change_of_lanes(later_entries: u64) {
     let disk = MemoryFiles::new();
     let log = opened(&disk);
     let other = GroupId(1);
@@ -284,11 +290,16 @@ fn a_cut_in_one_lane_ends_the_groups_that_went_on_in_the_other() {
     let offset = last_written(&disk, &last);
     append(&log, G, 1, 2..3).unwrap();
     ask(|done| log.set_lane(G, Lane::Stream, done)).unwrap();
-    append(&log, G, 1, 3..4).unwrap();
+    for index in 3..3 + later_entries {
+        append(&log, G, 1, index..index + 1).unwrap();
+    }
     append(&log, other, 1, 1..2).unwrap();
     log.close();
     damage_heavily(&disk, &last, offset);
 
+    let intact = segments(&disk, "stream");
+    opened_with_cut(&disk).close();
+    assert_eq!(segments(&disk, "stream"), intact, "a cut that is not confirmed frees nothing");
     let log = opened_with_cut(&disk);
     ask(|done| log.confirm_cut(done)).unwrap();
     append(&log, G, 2, 1..2).unwrap();

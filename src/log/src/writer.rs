@@ -124,6 +124,8 @@ pub(super) struct Writer {
     pub life: u32,
     /// Whether the log gets enough entries to fill segments.
     pub fills_segments: bool,
+    /// Whether entries count as dead only because of a [cut](crate::Log::cut) that may never be confirmed.
+    pub has_unconfirmed_cut: bool,
     /// The current batch, in order.
     pub batch: Vec<Encoded>,
     pub placed: Vec<Placed>,
@@ -151,6 +153,7 @@ impl Writer {
             shared,
             lanes,
             fills_segments,
+            has_unconfirmed_cut: recovered.cut.is_some(),
             groups: recovered.groups,
             live: recovered.live,
             number: recovered.number,

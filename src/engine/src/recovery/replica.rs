@@ -61,12 +61,17 @@ impl OfflineReplica {
     /// `None`: this node lacks the group's log, or the items from which the log continues.
     pub(crate) fn open(partition: &Partition, log: &Log, items: &Arc<dyn Items>) -> io::Result<Option<Self>> {
         let group = partition.group;
-        let Some(logged) = log.state(group).filter(|state| state.last.is_some() || state.floor.is_some())
-        else {
+        let logged = log.state(group).filter(|state| state.last.is_some() || state.floor.is_some());
+        if logged.is_none() && log.unknown_loss().is_none() {
             return Ok(None);
-        };
+        }
         let state = read_partition_state(&*items.view().map_err(io::Error::other)?, group)?;
-        if state.applied.map(|at| at.index) < logged.floor.map(|floor| floor.index) {
+        let is_usable = match &logged {
+            Some(logged) => state.applied.map(|at| at.index) >= logged.floor.map(|floor| floor.index),
+            // The lost end of the log had all of the group's entries. Its log begins again after the flushed items.
+            None => state.applied.is_some(),
+        };
+        if !is_usable {
             return Ok(None);
         }
         let (mut now_ms, mut index_revision) = (state.now_ms, state.indexing.indexes.revision);

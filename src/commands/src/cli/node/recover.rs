@@ -124,8 +124,8 @@ async fn recover_partition(global: &Global, group: u64, is_confirmed: bool) -> R
 fn cut_warning(survey: &Survey) -> Option<String> {
     let damage = survey.log_damage.as_ref()?;
     Some(format!(
-        "The log is damaged: {damage}. Recovery cuts the log there, and loses the later changes in that file, even acknowledged \
-         ones, unless the stores already have them. Copy the data directory first."
+        "The log is damaged: {damage}. Recovery cuts the log there. Later changes can be lost, even acknowledged ones. A partition \
+         whose stored items have such changes keeps its items, but loses all its records. Copy the data directory first."
     ))
 }
 
