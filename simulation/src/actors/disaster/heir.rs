@@ -93,6 +93,7 @@ async fn restore(shared: &Shared, client: &Client, target: &TableName) -> Option
     let has_ended = |restore: &Restore| restore.status() != RestoreStatus::InProgress;
     let ended = async || client.describe_restore(target).await.ok().filter(has_ended);
     let restore = until(shared, "end a restore", ended).await?;
+    tracing::debug!(%target, time_ms = restore.time_ms, notes = ?restore.notes, "a restore has ended");
     if restore.consumers != [CONSUMER] {
         shared.note_violation("inherited", format!("a restore has not brought the consumer: {restore:?}"));
         return None;
@@ -108,7 +109,10 @@ async fn consume(shared: &Shared, client: &Client, table: &TableName) -> Option<
         std::future::ready(Ok(()))
     };
     let open = OpenConsumer { until_idle: true, ..membership(table) };
-    let processed = async || client.process(open.clone()).run(&handler).await.ok();
+    let processed = async || {
+        let result = client.process(open.clone()).run(&handler).await;
+        result.inspect_err(|error| tracing::debug!(%table, %error, "could not read a restored consumer")).ok()
+    };
     until(shared, "read a restored consumer", processed).await?;
     Some(received.into_inner())
 }
