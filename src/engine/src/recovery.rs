@@ -233,7 +233,7 @@ impl Recovery {
         Ok(cluster_id)
     }
 
-    /// Gives up the damaged end of the log for good, if it has one.
+    /// Permanently discards the damaged end of the log, if it has one.
     async fn confirm_cut(&self) -> Result<(), StartError> {
         if self.log.cut().is_none() {
             return Ok(());

@@ -1,6 +1,6 @@
 //! Cuts a lane at a damaged frame of its last segment, for a node whose peers cannot help: see [`Options::cuts_at_damage`].
 //!
-//! The frames from the damaged one on are given up, although they were synced. Until the cut is [confirmed](Log::confirm_cut), it
+//! The frames from the damaged one on are discarded, although they were synced. Until the cut is [confirmed](Log::confirm_cut), it
 //! exists only in memory, and a start without that option still refuses the log.
 //!
 //! [`Options::cuts_at_damage`]: crate::Options::cuts_at_damage
@@ -17,7 +17,7 @@ use super::{
     handle::{Done, Log},
 };
 
-/// Where a scan has given up.
+/// The damage at which a scan has stopped.
 pub(super) struct Cut {
     /// The damage.
     pub error: Error,

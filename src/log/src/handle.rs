@@ -86,8 +86,8 @@ pub struct Options {
     pub weigher: fn(&[u8]) -> usize,
     /// Encrypts the entries of all new segments, and decrypts those of old ones.
     pub encryption: Option<Encryption>,
-    /// Whether a lane whose last segment has a heavily damaged frame is [cut](Log::cut) there, instead of being refused. That gives
-    /// up writes that were synced, so the log's groups must not go on as members of their former clusters.
+    /// Whether a lane whose last segment has a heavily damaged frame is [cut](Log::cut) there, instead of being refused. That discards
+    /// writes that were synced, so the log's groups must not go on as members of their former clusters.
     pub cuts_at_damage: bool,
 }
 

@@ -28,7 +28,7 @@ const ONLY_REPLICA: &str = "it has the only replica of some partitions, and a co
 struct Attempts {
     /// How many have failed in a row, and when the last did.
     failed: Option<(u32, Instant)>,
-    /// Whether a copy was given up because of its holes. Another copy would have the same holes.
+    /// Whether a copy was discarded because of its holes. Another copy would have the same holes.
     has_met_holes: bool,
 }
 
