@@ -101,6 +101,35 @@ def test_a_single_node_repairs_damage_outside_of_its_items_before_a_start_meets_
     assert not quarantined(node)
 
 
+def top_level_index_offset(content):
+    return content.rindex(b"LSM\x03\x01") + 40
+
+
+def metadata_offset(content):
+    return content.rindex(b"LSM\x03\x03") + 60
+
+
+def trailer_offset(content):
+    return len(content) - 10
+
+
+@pytest.mark.parametrize(
+    "places",
+    [(top_level_index_offset, metadata_offset, trailer_offset), (states_offset, states_offset, filter_offset)],
+    ids=["structure", "states"],
+)
+def test_a_flipped_bit_that_each_start_meets_loses_nothing(tmp_path, places):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = fill(nodes, "orders")
+        with stopped(*nodes):
+            for node, offset_in in zip(nodes, places, strict=True):
+                file = item_file(node)
+                flip_bit(file, offset_in(file.read_bytes()))
+        assert not any(quarantined(node) for node in nodes)
+        wait_until_well(nodes[0])
+        assert nodes[0].scan("orders", ConsistentRead=True) == written
+
+
 @pytest.mark.parametrize("file", ["version", "keyspaces/0/current", "keyspaces/1/current"])
 def test_a_store_that_lacks_a_file_is_quarantined_whole(tmp_path, file):
     with Served(tmp_path) as node:

@@ -91,7 +91,8 @@ def test_a_copy_without_the_empty_files_of_fjall_keeps_later_writes(tmp_path, fi
     assert not quarantined(node)
 
 
-def test_a_flipped_bit_in_the_list_of_tables_brings_back_no_old_items(tmp_path):
+@pytest.mark.parametrize("wrong_bytes", [1, 2])
+def test_flipped_bits_in_the_list_of_tables_bring_back_no_old_items(tmp_path, wrong_bytes):
     node = stopped_node(tmp_path)
     newer = random_items(len(WRITTEN))
     with node:
@@ -104,12 +105,17 @@ def test_a_flipped_bit_in_the_list_of_tables_brings_back_no_old_items(tmp_path):
     # A run of one table is listed with its count and its id, a checksum of 17 bytes, and then a sequence number.
     run_start = struct.pack("<IQ", 1, older)
     sequence_number = listing.read_bytes().index(run_start) + len(run_start) + 17
-    # With 256 more, the items of the older table count as the newer ones.
-    flip_bit(listing, sequence_number + 1)
+    # With 256 or more added, the items of the older table count as the newer ones.
+    for offset in range(1, 1 + wrong_bytes):
+        flip_bit(listing, sequence_number + offset)
     with node:
         assert node.scan("orders", ConsistentRead=True) == newer
-    assert quarantined(node)
-    assert f"{listing.name} does not match its checksum" in node.log()
+    if wrong_bytes == 1:
+        assert not quarantined(node)
+        assert "corrected a wrong byte" in node.log()
+    else:
+        assert quarantined(node)
+        assert f"{listing.name} does not match its checksum" in node.log()
 
 
 def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):

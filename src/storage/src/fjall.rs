@@ -5,6 +5,7 @@
 //! One keyspace holds everything, because items and states must become visible at the same moment.
 
 pub(super) mod blobs;
+pub(super) mod correction;
 mod files;
 pub(super) mod levels;
 pub(super) mod merger;

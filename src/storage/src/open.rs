@@ -25,7 +25,7 @@ use super::disk::Disk;
 use super::engine::Engine;
 use super::error::io;
 use super::error::{Damage, catch_damage};
-use super::fjall::Fjall;
+use super::fjall::{Fjall, correction::correct_store};
 use super::redb::Redb;
 use super::rounds::Rounds;
 use super::sled::Sled;
@@ -47,8 +47,8 @@ pub struct Opened {
 /// Opens the items in the directory `path`, which is created if missing. The read cache takes about `cache_bytes`.
 /// Without an `engine`, that is the one that suits `encryption`.
 ///
-/// A damaged store is quarantined, with a warning, and an empty one opened in its place. A store that is in use by
-/// another process, or was written by another engine or version, is refused and left unchanged.
+/// If damage keeps fjall from opening, single wrong bytes are corrected. A store that still does not open is quarantined,
+/// with a warning, and an empty one opened in its place. A store that is in use by another process, or was written by another engine or version, is refused and left unchanged.
 pub fn open(
     engine: Option<Engine>,
     path: &Path,
@@ -69,7 +69,11 @@ pub fn open(
     let attempt = if condemned.exists() && directory.exists() {
         Err(Error::Corrupt { doing: "open", source: Damage::Condemned })
     } else {
-        open_engine(engine, &directory, cache_bytes, encryption, &lock)
+        let open = || open_engine(engine, &directory, cache_bytes, encryption, &lock);
+        match open() {
+            Err(Error::Corrupt { .. }) if engine == Engine::Fjall && correct_store(&directory) => open(),
+            attempt => attempt,
+        }
     };
     let (items, quarantined) = match attempt {
         Ok(items) => (items, None),

@@ -1,7 +1,7 @@
 //! Tests of what happens when a store is opened that is in use, damaged, or of another engine.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::contract::{CACHE_BYTES, ONE, Subject, all, batch, encryption, get, open_one, open_whole, text};
 use super::{Engine, Error, MemoryItems, open, open::condemn};
@@ -57,6 +57,71 @@ fn a_damaged_or_condemned_store_is_quarantined() {
             assert_eq!(get(&*again, "a"), text("x"));
         }
     }
+}
+
+/// A closed store of fjall with a small item in a table, and a large one in a blob file. Returns the large value, too.
+fn closed_fjall() -> (Subject, String) {
+    let mut subject = Subject::new(Engine::Fjall);
+    let large = "large ".repeat(10_000);
+    subject.items.commit(batch(ONE, "1", &[("a", Some("x")), ("b", Some(&large))])).unwrap();
+    subject.items = MemoryItems::new().items();
+    (subject, large)
+}
+
+/// The files without which fjall does not open.
+fn files_of_items(path: &Path) -> Vec<PathBuf> {
+    let keyspace = path.join("fjall/keyspaces/1");
+    let pointer = keyspace.join("current");
+    let number = u64::from_le_bytes(*std::fs::read(&pointer).unwrap().first_chunk().unwrap());
+    let only_file =
+        |folder| std::fs::read_dir(keyspace.join(folder)).unwrap().next().unwrap().unwrap().path();
+    vec![pointer, keyspace.join(format!("v{number}")), only_file("tables"), only_file("blobs")]
+}
+
+/// Damages a byte of one of the [`files_of_items`] in a new store, and opens it. Returns whether the byte was corrected.
+fn is_corrected_by_a_start(kind: usize, place: usize, places: usize) -> bool {
+    let (subject, large) = closed_fjall();
+    let path = subject.directory.path();
+    let file = &files_of_items(path)[kind];
+    let intact = std::fs::read(file).unwrap();
+    // The table begins with a block of items, which a start does not read.
+    let tail_bytes = intact.len().min(1536);
+    let offset = intact.len() - tail_bytes + tail_bytes * place / places;
+    let mut damaged = intact.clone();
+    damaged[offset] ^= [0x01, 0x40, 0x03][place % 3];
+    std::fs::write(file, &damaged).unwrap();
+
+    let opened = open_one(Engine::Fjall, path).unwrap();
+    assert_eq!(opened.quarantined, None, "{file:?} at {offset}");
+    // A start does not read every byte, and leaves the rest to the repair.
+    let is_corrected = std::fs::read(file).unwrap() == intact;
+    if is_corrected {
+        assert_eq!([get(&*opened.items, "a"), get(&*opened.items, "b")], [text("x"), Some(large.into())]);
+    }
+    is_corrected
+}
+
+#[test]
+fn one_wrong_byte_in_any_file_does_not_cost_the_store() {
+    const PLACES: usize = 16;
+    for kind in 0..4 {
+        let corrected = (0..PLACES).filter(|place| is_corrected_by_a_start(kind, *place, PLACES)).count();
+        assert!(corrected > PLACES / 2, "{corrected} in file {kind}");
+    }
+}
+
+#[test]
+fn two_wrong_bytes_in_a_list_are_not_corrected() {
+    let (subject, _) = closed_fjall();
+    let path = subject.directory.path();
+    let list = &files_of_items(path)[1];
+    let mut damaged = std::fs::read(list).unwrap();
+    damaged[10] ^= 1;
+    damaged[20] ^= 1;
+    std::fs::write(list, &damaged).unwrap();
+
+    let aside = open_one(Engine::Fjall, path).unwrap().quarantined.unwrap();
+    assert_eq!(std::fs::read(aside.join(list.strip_prefix(path.join("fjall")).unwrap())).unwrap(), damaged);
 }
 
 /// Overwrites the engine's files with garbage, or truncates them.

@@ -293,7 +293,10 @@ fn a_wrong_list_of_tables_or_an_empty_table_is_quarantined() {
     let flip_in_list = |path: &Path| {
         let keyspace = path.join("fjall/keyspaces/1");
         let number = u64::from_le_bytes(*fs::read(keyspace.join("current")).unwrap().first_chunk().unwrap());
-        flip(&keyspace.join(format!("v{number}")), 45);
+        // One wrong byte would be corrected.
+        for offset in [45, 46] {
+            flip(&keyspace.join(format!("v{number}")), offset);
+        }
     };
     let empty_table = |path: &Path| fs::write(largest(path), "").unwrap();
     for damage in [&flip_in_list as &dyn Fn(&Path), &empty_table] {

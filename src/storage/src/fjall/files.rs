@@ -19,7 +19,7 @@ use crate::{
     error::{Damage, io},
 };
 
-const KEYSPACES: &str = "keyspaces";
+pub(super) const KEYSPACES: &str = "keyspaces";
 /// fjall creates this file last, and takes a directory without it for a new store.
 const VERSION: &str = "version";
 const READ_BYTES: usize = 256 * 1024;
@@ -85,14 +85,17 @@ pub(super) fn check_lists(path: &Path) -> Result<(), Error> {
         if !pointer.exists() {
             continue;
         }
-        // The number of the list (8 bytes), and its XXH3 (16 bytes), both little-endian.
         let bytes = fs::read(&pointer).map_err(|error| unreadable(&pointer, error))?;
-        let fields = bytes.split_first_chunk().and_then(|(number, rest)| Some((number, rest.first_chunk()?)));
-        let (number, checksum) = fields.ok_or_else(|| damaged(&pointer, "is too short"))?;
-        let list = keyspace.join(format!("v{}", u64::from_le_bytes(*number)));
-        check_file(&list, u128::from_le_bytes(*checksum))?;
+        let (number, checksum) = parse_pointer(&bytes).ok_or_else(|| damaged(&pointer, "is too short"))?;
+        check_file(&keyspace.join(format!("v{number}")), checksum)?;
     }
     Ok(())
+}
+
+/// Decodes the file `current`: the number of the list (8 bytes), and its XXH3 (16 bytes), both little-endian.
+pub(super) fn parse_pointer(bytes: &[u8]) -> Option<(u64, u128)> {
+    let (number, rest) = bytes.split_first_chunk()?;
+    Some((u64::from_le_bytes(*number), u128::from_le_bytes(*rest.first_chunk()?)))
 }
 
 /// Compares a file with its checksum. Returns its size.
@@ -146,7 +149,7 @@ fn find_file(path: &Path, check: &dyn Fn(&Path) -> Option<Error>) -> Option<Erro
 }
 
 /// What a directory holds; nothing if it is a file or does not exist.
-fn children(path: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn children(path: &Path) -> io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(Vec::new());
     }
