@@ -1,4 +1,4 @@
-//! Finds the one wrong byte of a frame by the frame's checksum.
+//! Finds the one wrong byte of a frame, or of another part of a segment, by that part's checksum.
 //!
 //! A start needs the header of every frame in a lane's last segment, but not the entries. A corrected frame is used only for
 //! its header, or for a payload of a few bytes. Entries are fetched from other replicas (`repair`), because heavier damage
@@ -31,19 +31,55 @@ pub(super) fn correct_one_byte(bytes: &mut [u8], seed: u32) -> bool {
     false
 }
 
+/// Corrects bytes whose checksum is kept elsewhere, if one wrong byte explains a mismatch. Returns whether the checksum matches now.
+pub(super) fn correct_covered(covered: &mut [u8], seed: u32, checksum: u32) -> bool {
+    let difference = crc32c::crc32c_append(seed, covered) ^ checksum;
+    if difference == 0 {
+        return true;
+    }
+    let Some((at, wrong_bits)) = wrong_covered_byte(difference, covered.len()) else { return false };
+    covered[at] ^= wrong_bits;
+    true
+}
+
+/// Corrects a segment's header or trailer, which ends with its own checksum. Returns whether it has changed a byte.
+pub(super) fn correct_record(record: &mut [u8]) -> bool {
+    let Some((covered, checksum)) = record.split_last_chunk_mut() else { return false };
+    let difference = crc32c::crc32c(covered) ^ u32::from_le_bytes(*checksum);
+    if difference == 0 {
+        return false;
+    }
+    if let Some((at, wrong_bits)) = wrong_checksum_byte(difference) {
+        checksum[at] ^= wrong_bits;
+        return true;
+    }
+    correct_covered(covered, 0, u32::from_le_bytes(*checksum))
+}
+
 /// The place of a byte after the length, and the bits of that byte, that would explain why the checksum does not match.
 fn locate(bytes: &[u8], seed: u32) -> Option<(usize, u8)> {
     let length = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
     let stored = u32::from_le_bytes(*bytes[CHECKSUM_AT..].first_chunk()?);
     let covered = bytes.get(COVERED_AT..length)?;
-    let mut difference = crc32c::crc32c_append(seed, covered) ^ stored;
-    let wrong_in_checksum: Vec<(usize, u8)> =
-        (CHECKSUM_AT..).zip(difference.to_le_bytes()).filter(|(_, bits)| *bits != 0).collect();
-    if let [only] = wrong_in_checksum[..] {
-        return Some(only);
+    let difference = crc32c::crc32c_append(seed, covered) ^ stored;
+    if let Some((at, wrong_bits)) = wrong_checksum_byte(difference) {
+        return Some((CHECKSUM_AT + at, wrong_bits));
     }
+    let (at, wrong_bits) = wrong_covered_byte(difference, covered.len())?;
+    Some((COVERED_AT + at, wrong_bits))
+}
+
+/// The place and the wrong bits of a byte of the stored checksum, if only that byte differs from the computed checksum.
+fn wrong_checksum_byte(difference: u32) -> Option<(usize, u8)> {
+    let mut wrong = difference.to_le_bytes().into_iter().enumerate().filter(|(_, bits)| *bits != 0);
+    let first = wrong.next()?;
+    wrong.next().is_none().then_some(first)
+}
+
+/// The place and the wrong bits of the one covered byte that would make the checksums differ by `difference`.
+fn wrong_covered_byte(mut difference: u32, covered_bytes: usize) -> Option<(usize, u8)> {
     // A checksum is linear: the difference is the wrong bits, advanced by one step for each byte from there to the end.
-    for at in (COVERED_AT..length).rev() {
+    for at in (0..covered_bytes).rev() {
         difference = step_back(difference);
         if let Ok(wrong_bits) = u8::try_from(difference) {
             return Some((at, wrong_bits));

@@ -90,6 +90,7 @@ mod run;
 mod scan;
 mod segment;
 mod sparse;
+mod structure;
 mod submit;
 mod tail;
 mod witness;

@@ -19,6 +19,7 @@ use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Encryption;
 
 use super::{
+    correction::correct_record,
     cut::{self, Cut},
     error::Error,
     files::Files,
@@ -32,6 +33,7 @@ use super::{
         self, HEADER_BYTES, Header, Lane, SealedRun, Segment, TRAILER_BYTES, decode_checkpoint, lane_dir,
         sequence_of,
     },
+    structure::{corrected_checkpoint, corrected_runs},
     witness::states_after_lost_writes,
     writer::{Active, Durable, Live},
 };
@@ -43,7 +45,7 @@ pub(super) struct Recovered {
     pub live: BTreeMap<u64, Live>,
     /// The sequences of the segments that may hold leftovers.
     pub suspects: Vec<u64>,
-    /// The sequences of the segments in which the scan has met damage.
+    /// The sequences of the segments in which the start has met damage.
     pub damaged: Vec<u64>,
     /// For each lane, the sequence of its last segment and the end of that segment's frames; zeros if it has none.
     pub ends: [(u64, u64); 2],
@@ -63,6 +65,8 @@ pub(super) struct Recovered {
 struct Found {
     segment: Arc<Segment>,
     header: Header,
+    /// Whether its header or its index had a wrong byte.
+    is_corrected: bool,
 }
 
 /// The contents of a lane.
@@ -79,10 +83,28 @@ struct LaneFound {
 
 /// Recovers the log in `dir`. Writes nothing, so a crash during recovery changes nothing.
 pub(super) fn recover(files: &dyn Files, dir: &Path, options: &Options) -> Result<Recovered, Error> {
+    match attempt(files, dir, options, None) {
+        Err(error @ Error::Corrupt { .. }) if options.cuts_at_damage => {
+            attempt(files, dir, options, Some(error))
+        }
+        recovered => recovered,
+    }
+}
+
+/// `earlier_error`: why an attempt has failed, if the log may be cut.
+fn attempt(
+    files: &dyn Files,
+    dir: &Path,
+    options: &Options,
+    earlier_error: Option<Error>,
+) -> Result<Recovered, Error> {
     let lanes = [read_lane(files, dir, Lane::Plain, options)?, read_lane(files, dir, Lane::Stream, options)?];
     let cuts: Vec<&Cut> = lanes.iter().filter_map(|lane| lane.scan.as_ref()?.cut.as_ref()).collect();
-    let cut = cuts.first().map(|cut| cut.error.clone());
-    let hard = recover_hard(&lanes, cut.is_some())?;
+    // A crash may have interrupted the confirmation of a cut. The cut segment is then sealed, and its footer hides the damage.
+    let interrupted_cut = earlier_error.filter(|_| lanes.iter().any(|lane| lane.sealed));
+    let cut = cuts.first().map(|cut| cut.error.clone()).or(interrupted_cut);
+    let mut damaged: Vec<u64> = lanes.iter().flat_map(damaged_segments).collect();
+    let hard = recover_hard(&lanes, cut.is_some(), &mut damaged)?;
     let mut indexes = recover_indexes(&lanes);
     let mut groups = BTreeMap::new();
     let mut live: BTreeMap<u64, Live> = BTreeMap::new();
@@ -119,7 +141,6 @@ pub(super) fn recover(files: &dyn Files, dir: &Path, options: &Options) -> Resul
     let number = lanes.iter().flat_map(numbers).max().unwrap_or(0);
     let sequence = live.last_key_value().map_or(1, |(sequence, _)| sequence + 1);
     let suspects = lanes.iter().flat_map(|lane| suspects(lane, &groups)).collect();
-    let damaged = lanes.iter().filter_map(damaged_segment).collect();
     let actives = lanes.map(|lane| active(lane, &groups));
     Ok(Recovered { groups, actives, live, suspects, damaged, ends, redone, cut, number, life, sequence })
 }
@@ -156,10 +177,12 @@ fn suspects(lane: &LaneFound, groups: &BTreeMap<GroupId, Durable>) -> Vec<u64> {
     sequences
 }
 
-/// The sequence of a lane's last segment, if its scan has met damage.
-fn damaged_segment(lane: &LaneFound) -> Option<u64> {
-    let last = lane.segments.last()?;
-    lane.scan.as_ref()?.is_damaged.then_some(last.segment.sequence)
+/// The sequences of the segments of a lane that needed a correction, or whose scan has met damage.
+fn damaged_segments(lane: &LaneFound) -> impl Iterator<Item = u64> {
+    let corrected = lane.segments.iter().filter(|found| found.is_corrected);
+    let has_damaged_frame = lane.scan.as_ref().is_some_and(|scan| scan.is_damaged);
+    let scanned = lane.segments.last().filter(|_| has_damaged_frame);
+    corrected.chain(scanned).map(|found| found.segment.sequence)
 }
 
 fn lost(dir: &Path, group: GroupId, index: u64) -> Error {
@@ -198,7 +221,7 @@ fn read_lane(files: &dyn Files, dir: &Path, lane: Lane, options: &Options) -> Re
     }
     found.segments.sort_by_key(|found| found.segment.sequence);
     let count = found.segments.len();
-    for (at, Found { segment, header }) in found.segments.iter().enumerate() {
+    for (at, Found { segment, header, is_corrected }) in found.segments.iter_mut().enumerate() {
         let last = at + 1 == count;
         let trailer = segment.trailer()?;
         let runs = match &trailer {
@@ -206,7 +229,11 @@ fn read_lane(files: &dyn Files, dir: &Path, lane: Lane, options: &Options) -> Re
             None => None,
         };
         // A crash while the last segment was being sealed may have torn its footer: it then counts as unsealed.
-        let runs = runs.filter(|runs| !last || has_lists(segment, runs));
+        let mut runs = runs.filter(|runs| !last || has_lists(segment, runs));
+        if runs.is_none() && !last {
+            runs = corrected_runs(segment)?;
+            *is_corrected = true;
+        }
         let at = segment.capacity - TRAILER_BYTES;
         match &runs {
             Some(runs) => found.runs.extend(runs.iter().map(|run| (*run, segment.clone()))),
@@ -242,6 +269,7 @@ fn read_header(
     }
     let mut bytes = [0; HEADER_BYTES as usize];
     file.read_at(0, &mut bytes).map_err(Error::io("read", &path))?;
+    let is_corrected = correct_record(&mut bytes);
     let header = Header::decode(&bytes).map_err(|(what, damage)| match damage {
         true => corrupt(what),
         false => Error::WrongDirectory { file: path.clone(), what },
@@ -254,18 +282,28 @@ fn read_header(
         return Err(corrupt("less data than the segment header says"));
     }
     match Segment::new(file, path.clone(), &header, length, encryption) {
-        Some(segment) => Ok(Found { segment: Arc::new(segment), header }),
+        Some(segment) => Ok(Found { segment: Arc::new(segment), header, is_corrected }),
         None => Err(Error::WrongDirectory { file: path, what: "it is encrypted, and there is no key" }),
     }
 }
 
 /// Step 3. If a lane `is_cut`, frames of the other lane may continue frames that are gone. Such frames are left out.
-fn recover_hard(lanes: &[LaneFound; 2], is_cut: bool) -> Result<BTreeMap<GroupId, Hard>, Error> {
+/// Adds the checkpoint's segment to `damaged` if the checkpoint needs a correction.
+fn recover_hard(
+    lanes: &[LaneFound; 2],
+    is_cut: bool,
+    damaged: &mut Vec<u64>,
+) -> Result<BTreeMap<GroupId, Hard>, Error> {
     let newest = lanes.iter().filter_map(|lane| lane.segments.last()).max_by_key(|found| found.header.number);
-    let Some(Found { segment, header }) = newest else { return Ok(BTreeMap::new()) };
-    let bytes = segment.read(HEADER_BYTES, header.checkpoint_bytes as usize)?;
-    let intact = crc32c::crc32c_append(segment.seed, &bytes) == header.checkpoint_crc;
-    let checkpoint = if intact { decode_checkpoint(&bytes) } else { None };
+    let Some(Found { segment, header, .. }) = newest else { return Ok(BTreeMap::new()) };
+    let checkpoint = match segment.checkpoint() {
+        Ok(bytes) => decode_checkpoint(&bytes),
+        Err(Error::Corrupt { .. }) => {
+            damaged.push(segment.sequence);
+            corrected_checkpoint(segment)?
+        }
+        Err(error) => return Err(error),
+    };
     let mut groups = checkpoint.ok_or_else(|| {
         segment.corrupt(HEADER_BYTES, None, "the checksum of the checkpoint does not match")
     })?;

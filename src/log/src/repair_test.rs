@@ -1,15 +1,18 @@
 //! Tests of damage that an open log finds and mends, and of a log that has lost its end.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use watertable_core::model::id::{GroupId, Position};
 
 use super::{
-    Erasure, Files, Lane, Log, MemoryFiles, Options, Patches,
+    Crash, Erasure, Files, Lane, Log, MemoryFiles, Options, Patches,
     crash_test::{encryption, small},
     log_test::{G, append, ask, indexes, opened, segments},
-    segment::HEADER_BYTES,
+    segment::{HARD_BYTES, HEADER_BYTES, RUN_BYTES, TRAILER_BYTES, Trailer},
 };
 
 const COUNT: u64 = 60;
@@ -111,6 +114,54 @@ fn a_log_opens_on_a_flipped_bit_in_any_frame_of_its_last_segment_and_is_mended()
             log.close();
             assert!(open().suspect_segments().is_empty(), "at {offset}");
         }
+    }
+}
+
+/// The files and offsets of all headers, of the newest checkpoint, and of a sealed segment's run table and trailer.
+fn places_that_a_start_reads(disk: &MemoryFiles) -> Vec<(PathBuf, u64)> {
+    let files = segments(disk, "plain");
+    let (sealed, last) = (&files[0], files.last().unwrap());
+    let trailer_at = small().segment_bytes - TRAILER_BYTES;
+    let mut trailer = [0; TRAILER_BYTES as usize];
+    disk.open(sealed).unwrap().read_at(trailer_at, &mut trailer).unwrap();
+    let runs_at = Trailer::decode(&trailer, 1).unwrap().runs_offset;
+    let in_sealed =
+        (0..HEADER_BYTES).chain(runs_at..runs_at + RUN_BYTES).chain(trailer_at..trailer_at + TRAILER_BYTES);
+    let in_last = 0..HEADER_BYTES + HARD_BYTES;
+    in_sealed.map(|at| (sealed.clone(), at)).chain(in_last.map(|at| (last.clone(), at))).collect()
+}
+
+#[test]
+fn a_log_opens_on_a_flipped_bit_in_a_header_an_index_or_the_checkpoint_and_is_mended() {
+    let first = MemoryFiles::new();
+    filled(&first, small()).close();
+    for (file, offset) in places_that_a_start_reads(&first) {
+        let disk = MemoryFiles::new();
+        let log = filled(&disk, small());
+        let before = log.read(G, 0, u64::MAX, usize::MAX).unwrap();
+        log.close();
+        disk.flip(&file, offset).unwrap();
+
+        let log = opened(&disk);
+        assert_eq!(log.suspect_segments().len(), 1, "{file:?} at {offset}");
+        assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "{file:?} at {offset}");
+        assert!(mend_all(&log), "{file:?} at {offset}");
+        log.close();
+        let log = opened(&disk);
+        assert!(log.suspect_segments().is_empty(), "{file:?} at {offset}");
+        assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "{file:?} at {offset}");
+    }
+}
+
+#[test]
+fn two_wrong_bytes_in_a_header_an_index_or_the_checkpoint_are_refused() {
+    let disk = MemoryFiles::new();
+    filled(&disk, small()).close();
+    for (file, offset) in places_that_a_start_reads(&disk).into_iter().filter(|(_, offset)| offset % 2 == 1) {
+        damage_heavily(&disk, &file, offset);
+        assert!(Log::open(Arc::new(disk.clone()), "/log", small()).is_err(), "{file:?} at {offset}");
+        // The same flips undo the damage.
+        damage_heavily(&disk, &file, offset);
     }
 }
 
@@ -278,12 +329,14 @@ fn a_cut_in_one_lane_ends_the_groups_that_went_on_in_the_other() {
     cut_before_a_change_of_lanes(COUNT);
 }
 
-fn cut_before_a_change_of_lanes(later_entries: u64) {
+const OTHER: GroupId = GroupId(1);
+
+/// The disk of a log in which the second entry of `G` is damaged. After its third, `G` went on in the other lane.
+fn damaged_before_a_change_of_lanes(later_entries: u64) -> MemoryFiles {
     let disk = MemoryFiles::new();
     let log = opened(&disk);
-    let other = GroupId(1);
-    ask(|done| log.set_lane(other, Lane::Stream, done)).unwrap();
-    append(&log, other, 1, 0..1).unwrap();
+    ask(|done| log.set_lane(OTHER, Lane::Stream, done)).unwrap();
+    append(&log, OTHER, 1, 0..1).unwrap();
     append(&log, G, 1, 0..1).unwrap();
     append(&log, G, 1, 1..2).unwrap();
     let last = segments(&disk, "plain").pop().unwrap();
@@ -293,10 +346,14 @@ fn cut_before_a_change_of_lanes(later_entries: u64) {
     for index in 3..3 + later_entries {
         append(&log, G, 1, index..index + 1).unwrap();
     }
-    append(&log, other, 1, 1..2).unwrap();
+    append(&log, OTHER, 1, 1..2).unwrap();
     log.close();
     damage_heavily(&disk, &last, offset);
+    disk
+}
 
+fn cut_before_a_change_of_lanes(later_entries: u64) {
+    let disk = damaged_before_a_change_of_lanes(later_entries);
     let intact = segments(&disk, "stream");
     opened_with_cut(&disk).close();
     assert_eq!(segments(&disk, "stream"), intact, "a cut that is not confirmed frees nothing");
@@ -306,5 +363,31 @@ fn cut_before_a_change_of_lanes(later_entries: u64) {
     log.close();
     let log = opened(&disk);
     assert_eq!(log.state(G).unwrap().last, Some(Position::new(2, 1)));
-    assert_eq!([indexes(&log, G, 0), indexes(&log, other, 0)], [[0, 1], [0, 1]]);
+    assert_eq!([indexes(&log, G, 0), indexes(&log, OTHER, 0)], [[0, 1], [0, 1]]);
+}
+
+#[test]
+fn a_cut_that_a_crash_interrupts_can_be_repeated() {
+    for crash in [Crash::Nothing, Crash::Everything, Crash::Torn(1)] {
+        for syncs_before_crash in 0.. {
+            let disk = damaged_before_a_change_of_lanes(1);
+            let log = opened_with_cut(&disk);
+            disk.crash_at_sync(disk.syncs() + syncs_before_crash);
+            if ask(|done| log.confirm_cut(done)).is_ok() {
+                assert!(syncs_before_crash > 2);
+                break;
+            }
+            log.close();
+            disk.crash(crash);
+
+            let log = opened_with_cut(&disk);
+            if log.cut().is_some() {
+                ask(|done| log.confirm_cut(done)).unwrap();
+            }
+            log.close();
+            let log = opened(&disk);
+            let kept = [indexes(&log, G, 0), indexes(&log, OTHER, 0)];
+            assert_eq!(kept, [vec![0], vec![0, 1]], "{crash:?} after {syncs_before_crash} syncs");
+        }
+    }
 }

@@ -261,7 +261,7 @@ impl SealedRun {
         }
     }
 
-    fn decode(bytes: &[u8]) -> Self {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
         Self {
             group: GroupId(u64_at(bytes, 0)),
             first: u64_at(bytes, 8),
