@@ -11,6 +11,7 @@ from damage import (
     damage_items,
     falsify,
     fill,
+    flip_bit,
     findings,
     preferred_leader,
     put_all,
@@ -147,6 +148,18 @@ def test_a_single_node_reports_the_damage_that_it_cannot_repair(tmp_path):
             damage_items(node)
         assert "it has found" in node.run("cluster", "scrub", code=1)
         until("the status says so", lambda: "some items may be unreadable" in findings(node)["critical"])
+
+
+@pytest.mark.parametrize("store", ["plain", "encrypted"])
+def test_a_scrub_restores_the_identity_of_the_node(tmp_path, store):
+    with Served(tmp_path, *store_flags(store, tmp_path)) as node:
+        written = fill([node], "orders", count=20)
+        flip_bit(node.data / "node.json", 0)
+        assert faults(scrub(node, code=1)) == {(1, "damagedFiles"): 1}
+        assert faults(scrub(node)) == {}
+        with stopped(node):
+            pass
+        assert node.scan("orders", ConsistentRead=True) == written
 
 
 def wait_for_wrong_item(node, letter):

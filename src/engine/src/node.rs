@@ -51,6 +51,7 @@ mod frozen;
 mod generation;
 mod handle;
 mod identity;
+mod identity_file;
 mod in_flight;
 mod join_check;
 mod liveness;

@@ -109,13 +109,19 @@ fn summary(passes: &[&ScrubPass], nodes: usize) -> Option<Finding> {
     let scope =
         if passes.len() < nodes { format!(" of {} of {nodes} nodes", passes.len()) } else { String::new() };
     let found = match problems {
+        0 if unchecked > 0 => "no damage in what it could check".to_owned(),
         0 => "no damage".to_owned(),
         1 => "1 fault".to_owned(),
         count => format!("{count} faults"),
     };
     let mut text = format!("The last scrub{scope} ended at {}Z, and found {found}.", label_of(ended_ms));
     if unchecked > 0 {
-        text += &format!(" It could not compare all replicas of {unchecked} of the partitions.");
+        text += &format!(
+            " The scrub was incomplete: the replicas of {unchecked} of the partitions were not compared."
+        );
+    }
+    if problems > 0 {
+        text += " Any fault that is not repaired yet is listed as a warning or a problem.";
     }
     let advice = if problems + unchecked as u64 > 0 {
         "`watertable cluster scrub --last` has the details."

@@ -33,6 +33,7 @@ use super::{
     Error, Metrics,
     admission::AdmissionControl,
     archive::ArchiveAccess,
+    identity_file::IdentityFile,
     join_check::ForeignJoins,
     planning::Planning,
     reconcile::LostReplicas,
@@ -57,6 +58,7 @@ pub struct Node {
 /// The state that the parts of a node share.
 pub(super) struct Shared {
     pub identity: Identity,
+    pub identity_file: IdentityFile,
     /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
     /// The origins of web pages that may use this node while there are no access keys.
@@ -295,9 +297,8 @@ impl Node {
 
     /// Stores new secrets, and then uses them.
     pub(crate) async fn store_secrets(&self, secrets: Secrets) -> io::Result<()> {
-        let (identity, shared) =
-            (Identity::new(self.cluster_id().to_owned(), self.id(), secrets.clone()), self.shared.clone());
-        self.environment().blocking(move || identity.save(&shared.environment, &shared.data)).await??;
+        let identity = Identity::new(self.cluster_id().to_owned(), self.id(), secrets.clone());
+        self.shared.identity_file.replace(identity).await?;
         self.shared.peers.local_node().secrets.send_replace(secrets);
         Ok(())
     }

@@ -120,13 +120,18 @@ impl StartupSecrets {
     }
 
     /// Saves a changed secret; in an upgrade, removes the one that 0.2 has left. Call it once all startup checks have
-    /// passed.
-    pub(crate) fn save_before_start(&self, environment: &Environment, data: &Path) -> Result<(), StartError> {
+    /// passed. Returns the identity that is on the disk then.
+    pub(crate) fn save_before_start(
+        &self,
+        environment: &Environment,
+        data: &Path,
+    ) -> Result<Identity, StartError> {
         let secret = (!self.is_upgrade).then(|| self.secrets.current.clone());
-        if secret == self.on_disk.secret {
-            return Ok(());
+        let identity = Identity { secret, ..self.on_disk.clone() };
+        if identity != self.on_disk {
+            save(&identity, environment, data)?;
         }
-        save(&Identity { secret, ..self.on_disk.clone() }, environment, data)
+        Ok(identity)
     }
 
     /// In an upgrade, saves the secret as soon as the node is ready.

@@ -39,6 +39,7 @@ use super::{
     generation,
     handle::Shared,
     identity::{self, LocalCatalog, StartupSecrets},
+    identity_file::IdentityFile,
     planning::Planning,
     reconcile, repair,
     replica::{
@@ -214,7 +215,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     raft::restore_lost_votes(&log).await.map_err(io_error("the log cannot be written"))?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
-    secrets.save_before_start(&environment, &data)?;
+    let stored_identity = secrets.save_before_start(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
     let unconfirmed = Unconfirmed::load(&environment, &data);
@@ -222,6 +223,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,
+        identity_file: IdentityFile::new(environment.clone(), data.clone(), stored_identity),
         insecure_grpc: settings.insecure_grpc,
         cors: settings.cors.clone(),
         admission: AdmissionControl::new(metrics.clone()),

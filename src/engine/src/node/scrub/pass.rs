@@ -38,6 +38,9 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
         pass.partitions = groups.len() as u64;
     });
     drop(catalog);
+    if !node.shared.identity_file.scrub().await {
+        node.shared.scrubs.update(|pass| pass.damaged_files += 1);
+    }
     verify_log(node, is_urgent).await;
     verify_items(node, is_urgent).await;
     while let Some(group) = groups.pop() {
