@@ -250,7 +250,20 @@ def test_an_item_in_which_only_kept_attributes_changed_does_not_hold_up_its_tran
     flags = ["--to", ended, "--by-attribute", "--keep", "version"]
     assert "except for the attributes of --keep" in table.node.run("undo", table.name, "--from", since, *flags)
     assert table.undo(since, *flags, "--yes") == {"restored": 1, "unchanged": 1}
-    assert table.contents() == {"priced": {"price": 12, "version": 1}, "touched": {"version": 3}}
+    assert table.contents() == {"priced": {"price": 12, "version": 2}, "touched": {"version": 3}}
+
+
+def test_a_kept_attribute_stays_in_both_halves_of_a_transfer(table):
+    table.put("payer", balance=100)
+    table.put("payee", balance=100)
+    since = mark()
+    changed = [item("payer", balance=90), item("payee", balance=110)]
+    table.node.db.transact_write_items(TransactItems=[{"Put": {"TableName": table.name, "Item": one}} for one in changed])
+    ended = mark()
+    table.update("payer", visits=1)
+
+    assert table.undo(since, "--to", ended, "--by-attribute", "--keep", "balance", "--yes") == {"unchanged": 2}
+    assert table.numbers("balance") == {"payer": 90, "payee": 110}
 
 
 def test_new_images_stay_hidden(nodes):

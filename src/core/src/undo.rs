@@ -88,7 +88,8 @@ pub struct Rules {
     pub allows_partial: bool,
     /// Whether conflicts are put back by attribute, where that is possible.
     pub by_attribute: bool,
-    /// The attributes that keep their present values in an item that is put back by attribute.
+    /// The attributes that keep their present values in an item that is put back by attribute, and in each item of a
+    /// selected transaction.
     pub kept_attributes: BTreeSet<String>,
     /// Items that have expired by this setting at this time, seconds since 1970, are left alone.
     pub expiry: Option<(Expiry, u64)>,
@@ -99,7 +100,8 @@ pub struct Rules {
 pub struct Reversal {
     /// Its key attributes.
     pub key: Bytes,
-    /// The item before the first selected change.
+    /// The item before the first selected change. In an item of a transaction that is put back as a whole, the
+    /// [kept attributes](Rules::kept_attributes) have their present values.
     pub before: Option<Bytes>,
     /// The item after the last one.
     pub after: Option<Bytes>,
@@ -191,6 +193,16 @@ impl Trail {
             (_, Some(_), Some(_)) => {}
             _ => self.alterations = None,
         }
+        Ok(())
+    }
+
+    /// Makes an undo of the whole item leave the `kept` attributes as they are.
+    fn exclude_attributes(&mut self, kept: &BTreeSet<String>) -> Result<(), Corrupt> {
+        let (Some(before), Some(after)) = (&self.before, &self.after) else { return Ok(()) };
+        let mut alterations = Alterations::default();
+        alterations.add(before, after)?;
+        let attributes = alterations.remaining(kept);
+        self.before = Some(if attributes.is_empty() { after.clone() } else { put_back(&attributes, after)? });
         Ok(())
     }
 
@@ -419,7 +431,13 @@ impl Ledger {
     }
 
     fn judge(&self, key: &[u8]) -> Result<Judgement, Error> {
-        let trail: Trail = self.load(&[ITEM, key].concat())?.ok_or(DAMAGED)?;
+        let mut trail: Trail = self.load(&[ITEM, key].concat())?.ok_or(DAMAGED)?;
+        let kept = &self.rules.kept_attributes;
+        // Another item of the transaction may keep these attributes. Putting them back here would undo one half of a transfer.
+        let keeps_attributes = self.rules.by_attribute && !kept.is_empty();
+        if keeps_attributes && trail.transaction.is_some() && !trail.is_overwritten {
+            trail.exclude_attributes(kept)?;
+        }
         let whole = match &trail.before {
             _ if trail.is_interleaved => Outcome::Conflict,
             _ if trail.is_back || trail.cancels_out() => Outcome::Unchanged,
