@@ -167,3 +167,20 @@ def test_an_age_is_refused_while_the_clock_of_the_node_differs(node, offset_seco
         assert "this machine's clock" in node.run(*words, code=2), words
     assert table.numbers() == {"b": 5}
     assert "warning: the node's clock" in node.attempt("undo", table.name, "--from", shifted(mark(), -1000)).stderr
+
+
+def test_a_table_that_is_created_in_a_misdated_span_counts_from_its_first_change(node):
+    node.restart_with_clock(AHEAD_SECONDS)
+    Table(node)
+    node.restart_with_clock(0)
+    too_early = mark()
+    table = Table(node)
+    table.put("a", n=5)
+    deployed = deploy(table)
+
+    get = ["item", "get", table.name, json.dumps({"id": "a"}), "--at"]
+    assert json.loads(node.run(*get, deployed, "--output", "json"))["n"] == 5
+    assert "created later" in node.run(*get, too_early, code=1)
+    assert "would empty it" in node.run("undo", table.name, "--from", too_early, "--yes", code=2)
+    assert table.undo(deployed, "--yes") == {"restored": 1}
+    assert table.numbers() == {"a": 5}

@@ -47,7 +47,7 @@ pub(super) async fn at(
         )));
     }
     let created_ms = client.describe_table(table).await?.created_ms;
-    if at_ms < created_ms {
+    if at_ms < created_ms && !has_change_until(output, client, &stream_arn, at_ms).await? {
         return Err(Error::Negative(format!(
             "table {table} was created later, at {}",
             time::format_rfc3339(created_ms)
@@ -59,6 +59,19 @@ pub(super) async fn at(
     }
     let (last, _) = first(output, client, search(0, Some(at_ms), true)).await?;
     last.and_then(|last| last.new_image).map(Some).ok_or_else(|| unknown("has no old images"))
+}
+
+/// Whether any item had changed by a time. After a clock was ahead, a table can be older than its creation time says.
+async fn has_change_until(
+    output: Output,
+    client: &Client,
+    stream_arn: &str,
+    at_ms: u64,
+) -> Result<bool, Error> {
+    let selection = Some(RecordSelection { to_ms: Some(at_ms), ..RecordSelection::default() });
+    let search = Search { stream_arn: stream_arn.to_owned(), selection, limit: 1, ..Search::default() };
+    let (record, _) = first(output, client, search).await?;
+    Ok(record.is_some())
 }
 
 /// The first record, and the time before which changes may be missing.

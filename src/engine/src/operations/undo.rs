@@ -195,7 +195,7 @@ async fn locate(search: &StreamSearch, selection: &Selection, hash: Option<u64>)
             &format!("has all changes only from {since}Z on: earlier ones are trimmed, or were not recorded"),
         ));
     }
-    if selects_all && from_ms < created_ms {
+    if selects_all && from_ms < created_ms && !has_change_before(search, from_ms).await? {
         let created = label_of(created_ms);
         return Err(refusal(
             search,
@@ -203,6 +203,19 @@ async fn locate(search: &StreamSearch, selection: &Selection, hash: Option<u64>)
         ));
     }
     Ok(extent)
+}
+
+/// Whether any item had changed before a time. After a clock was ahead, a table can be older than its creation time says.
+async fn has_change_before(search: &StreamSearch, time_ms: u64) -> Result<bool, Error> {
+    let earlier = search.locate(0, Some(time_ms - 1), None).await?;
+    for mut stretch in earlier.stretches {
+        while !stretch.rest.is_empty() {
+            if !search.read(&mut stretch, Order::OldestFirst).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 fn refusal(search: &StreamSearch, why: &str) -> Error {
