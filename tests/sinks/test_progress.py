@@ -124,11 +124,12 @@ def test_a_standby_with_other_options_ends_at_its_start(node, destination, start
     stop(active)
 
 
-def test_a_standby_that_lacks_a_table_ends(node, postgres, start, capfd):
+def test_a_standby_that_lacks_a_table_ends(node, destination, start, capfd):
     customers, orders = Table(node), Table(node)
-    active = start([node], customers, orders, "--to", postgres.url, "--idle-interval", "1s")
+    words = ["--to", destination.url, *plain(destination)]
+    active = start([node], customers, orders, *words, "--idle-interval", "1s")
     active.reaches("FOLLOWING")
-    assert exit_code(start([node], customers, "--to", postgres.url)) == 2
+    assert exit_code(start([node], customers, *words)) == 2
     assert "has 2 tables" in capfd.readouterr().err
     stop(active)
-    customers.sink(postgres)
+    customers.sink(destination, *plain(destination))

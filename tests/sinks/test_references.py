@@ -106,7 +106,7 @@ def test_an_order_waits_only_as_long_as_its_customer_is_refused(node, postgres, 
     until("the mirrors are right", shop.is_mirrored)
 
 
-def test_a_sink_names_the_failure_that_keeps_a_needed_customer_from_being_retried(node, postgres, start):
+def test_an_orphan_in_the_failure_table_does_not_keep_a_needed_customer_from_being_retried(node, postgres, start):
     shop = Shop(node, postgres)
     on_failure = shop.orders.on_failure
     with refusing_all(postgres, shop.customers), refusing_all(postgres, shop.orders):
@@ -116,9 +116,23 @@ def test_a_sink_names_the_failure_that_keeps_a_needed_customer_from_being_retrie
     shop.orders.put({"id": "second", "customer": "cy"})
 
     sink = start([node], *shop.words, *on_failure)
-    problem = problem_with(sink, "once the items satisfy this constraint")["problem"]
-    assert "(cy)" in problem and "(nobody)" in problem
+    sink.reaches("FOLLOWING")
+    assert shop.customers.is_mirrored(postgres)
+    assert shop.orders.failed_ids() == ["orphan"]
     shop.orders.delete(id="orphan")
+    until("the mirrors are right", shop.is_mirrored)
+
+
+def test_a_needed_customer_is_found_among_many_failures(node, postgres, start):
+    shop = Shop(node, postgres)
+    on_failure = [*shop.orders.on_failure, "--max-refused", 0]
+    with refusing_all(postgres, shop.customers):
+        # Failures are stored by their times, so the last customer is not on the first page of 2,000.
+        shop.customers.put(*[{"id": f"c{number}"} for number in range(2100)])
+        shop.sink(*on_failure)
+    shop.orders.put({"id": "second", "customer": "c2099"})
+
+    start([node], *shop.words, *on_failure)
     until("the mirrors are right", shop.is_mirrored)
 
 

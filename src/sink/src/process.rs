@@ -88,7 +88,9 @@ pub fn retry_failures<'a>(
         let mut process = Process::new(client, Options { until_idle: true, ..options }, status, now_ms)?;
         process.is_retry = true;
         let saved = process.load_progress().await?;
-        if let Some(progress) = saved.iter().find(|progress| progress.tables > Some(saved.len())) {
+        if process.options.address.kind.is_transactional()
+            && let Some(progress) = saved.iter().find(|progress| progress.tables > Some(saved.len()))
+        {
             return Err(Error::Invalid(format!(
                 "the sink of table {} has more tables: name them all, or the mirror could show half a transaction",
                 progress.table.name
@@ -205,7 +207,7 @@ impl<'a> Process<'a> {
                 Err(Error::Violated(why))
                     if self.options.failure_table.is_some() && !self.options.until_idle =>
                 {
-                    self.passes.lock().await.begin_all_for_constraint(self.options.tables.len());
+                    self.passes.lock().await.begin_for_constraint(self.options.tables.len());
                     (explain_violation(&why, last_retry_error.as_deref()), REFUSING_DELAY_MAX.min(delay * 2))
                 }
                 Err(error) => return Err(error),

@@ -29,7 +29,7 @@ pub(crate) struct Progress {
     /// In NATS: the stream that has stored the last message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
-    /// In PostgreSQL: how many tables the sink commits together, if there are several.
+    /// How many tables the sink has, if there are several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tables: Option<usize>,
     /// The copy that is due, if a session has decided on one.
@@ -177,7 +177,7 @@ impl Progress {
 
 /// Compares two looks of a standby at the progress of its tables.
 ///
-/// Errors: the active sink commits more tables together than the standby has. After a takeover, the other tables would get no changes.
+/// Errors: the active sink has more tables than the standby has. After a takeover, the other tables would get no changes.
 /// Only a progress that has moved proves that. One that stands still may be of a sink that the user is replacing on purpose.
 pub(crate) fn check_tables_of_standby(before: &[Progress], now: &[Progress]) -> Result<(), Error> {
     for (earlier, progress) in before.iter().zip(now) {

@@ -67,6 +67,15 @@ pub(crate) struct Passes {
     is_denied: bool,
     /// Whether failures were read that are not committed yet.
     is_retrying: bool,
+    /// What is tried after the next violation of a deferred constraint. `None`: the first pages of all tables together.
+    next_single_page: Option<PageStart>,
+}
+
+/// Where a page of a table's failures begins.
+struct PageStart {
+    table: usize,
+    /// See [`Pass::after`].
+    after: Option<String>,
 }
 
 #[derive(Default)]
@@ -78,6 +87,8 @@ struct Pass {
     may_satisfy_constraint: bool,
     /// Whether the next session must leave the failures out, because they may be why a session has failed.
     is_abandoned: bool,
+    /// Whether the failures of the other tables are left out: see [`Passes::begin_for_constraint`].
+    is_alone: bool,
 }
 
 /// A page of one table's failures.
@@ -130,9 +141,20 @@ impl Passes {
         }
     }
 
-    /// Like [`Self::begin_all`], after a commit has violated a deferred constraint.
-    pub(crate) fn begin_all_for_constraint(&mut self, tables: usize) {
-        self.begin_all(tables);
+    /// Begins passes after a commit has violated a deferred constraint, because a failure may be the missing row.
+    ///
+    /// Another failure may violate a constraint itself, and PostgreSQL does not say which. So the calls take turns: first the
+    /// failures of all tables together, and then each page of each table alone.
+    pub(crate) fn begin_for_constraint(&mut self, tables: usize) {
+        if let Some(PageStart { table, after }) = self.next_single_page.take() {
+            self.pending.retain(|_, pass| pass.is_requested);
+            self.pending.entry(table).or_insert(Pass { after, is_alone: true, ..Pass::default() });
+            self.next_single_page =
+                (table + 1 < tables).then_some(PageStart { table: table + 1, after: None });
+        } else {
+            self.begin_all(tables);
+            self.next_single_page = Some(PageStart { table: 0, after: None });
+        }
         self.pending.values_mut().for_each(|pass| pass.may_satisfy_constraint = true);
     }
 
@@ -196,6 +218,7 @@ impl Passes {
         }
         let Some(pass) = self.pending.get(&table).filter(|_| !self.is_denied) else { return Ok(None) };
         let may_satisfy_constraint = pass.may_satisfy_constraint;
+        let is_alone = pass.is_alone;
         let read = failures.read(pass.after.as_deref(), PAGE_COUNT_MAX, PAGE_BYTES_MAX).await;
         let Some((found, has_more)) = self.unless_denied(read)? else { return Ok(None) };
         let Some(converter) = mirror else {
@@ -203,6 +226,9 @@ impl Passes {
         };
         self.is_retrying |= !found.is_empty();
         let page = page_of_items(failures, converter, &found, has_more).await;
+        if is_alone && let Ok(Page { next: Some(next), .. }) = &page {
+            self.next_single_page = Some(PageStart { table, after: Some(next.clone()) });
+        }
         self.unless_denied(page.map(|page| Page { may_satisfy_constraint, ..page }))
     }
 
@@ -214,6 +240,7 @@ impl Passes {
         page: Page,
     ) -> Result<(), Error> {
         self.is_retrying = false;
+        self.next_single_page = None;
         let Entry::Occupied(mut pass) = self.pending.entry(table) else {
             unreachable!("a page belongs to a pass")
         };

@@ -310,15 +310,14 @@ impl Session<'_> {
         let Process { client, options, status, reporter, .. } = self.process;
         let retries = self.read_failures(saved).await?;
         let mut consumers = Consumers::new(options.idle_interval / 2);
-        let committed_together =
-            Some(saved.len()).filter(|count| *count > 1 && options.address.kind.is_transactional());
+        let table_count = Some(saved.len()).filter(|count| *count > 1);
         let mut progress = Vec::new();
         for at in 0..saved.len() {
             let mut joined = self.join(&mut consumers, at, &saved[at]).await?;
             if options.address.kind.is_mirror() {
                 self.check_rows(saved, at, &mut joined).await?;
             }
-            joined.tables = committed_together;
+            joined.tables = table_count;
             joined.has_sentinels = true;
             joined.failure_table.clone_from(&options.failure_table);
             progress.push(joined);
