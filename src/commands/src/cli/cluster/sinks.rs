@@ -74,6 +74,14 @@ impl Sink {
         is_late.then(|| format!("is {}, and more than {} behind.", self.state(), short_duration(LAG_MS_MAX)))
     }
 
+    /// What an operator can do about its trouble.
+    fn advice(&self) -> &'static str {
+        if self.state() == "not running" || self.problem.starts_with(STOPPED) {
+            return "See the sink's output, and start the sink. If it is no longer needed, delete its consumers.";
+        }
+        "See the sink's output, and check the destination. The sink keeps trying."
+    }
+
     pub(super) fn to_json(&self) -> Value {
         json!({
             "table": self.table, "destination": self.destination, "consumer": self.consumer, "state": self.state(),
@@ -84,17 +92,16 @@ impl Sink {
 
 /// One warning for the tables that have the same destination and the same trouble.
 pub(super) fn findings(sinks: &[Sink]) -> Vec<Finding> {
-    let mut troubles: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
+    let mut troubles: BTreeMap<(&str, String, &str), Vec<&str>> = BTreeMap::new();
     for sink in sinks {
         if let Some(trouble) = sink.trouble() {
-            troubles.entry((&sink.destination, trouble)).or_default().push(&sink.table);
+            troubles.entry((&sink.destination, trouble, sink.advice())).or_default().push(&sink.table);
         }
     }
-    let finding = |((destination, trouble), tables): ((&str, String), Vec<&str>)| Finding {
+    let finding = |((destination, trouble, advice), tables): ((&str, String, &str), Vec<&str>)| Finding {
         severity: Severity::Warning.into(),
         text: format!("The sink of {} to {destination} {trouble}", tables.join(", ")),
-        advice: "See the sink's output, or start the sink. If it is no longer needed, delete its consumers."
-            .to_owned(),
+        advice: advice.to_owned(),
         ..Finding::default()
     };
     troubles.into_iter().map(finding).collect()
