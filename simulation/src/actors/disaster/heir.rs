@@ -74,9 +74,16 @@ async fn prepare(shared: &Shared, client: &Client) -> Option<()> {
     until(shared, "begin the archive", is_ready).await?;
     let created = async || {
         client.consume(membership(&table())).await.ok()?.close().await;
-        client.consumer(&table(), CONSUMER).await.ok().map(drop)
+        client.consumer(&table(), CONSUMER).await.ok()
     };
-    until(shared, "create the consumer", created).await
+    let consumer = until(shared, "create the consumer", created).await?;
+    // The archive lacks a partition that was split before the archive began. A restore must report a gap for a consumer that
+    // has not finished that partition's shard. So the consumer finishes such shards now, while the table is empty.
+    if !consumer.later_shards.is_empty() {
+        let received = consume(shared, client, &table()).await?;
+        assert!(received.is_empty(), "nothing is written before the consumer is prepared");
+    }
+    Some(())
 }
 
 /// Restores the table as it is now. Returns the moment.
