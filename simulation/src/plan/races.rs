@@ -355,12 +355,13 @@ fn late_reports(mut race: Race) -> Race {
     race.with(1, &writer(300, 0)).always(hand_overs).every(3_500, 3_000, hold)
 }
 
-/// The leader of a partition does not reach the leader of its global index for longer than records are kept.
+/// The leader of a partition does not reach the leader of its global index for longer than records are kept. Meanwhile the
+/// partition gets a new leader, which finds the index's partitions at different positions.
 fn indexes_behind(mut race: Race) -> Race {
     let table = &mut race.plan.tables[0];
     (table.partitions, table.ids, table.retention_ms) = (3, 8, 1_000);
     table.indexes.push(IndexPlan { is_local: false, by: Attribute::W, held: Held::W });
-    race.with(4, &writer(60, 0)).every(5_000, 4_500, hold)
+    race.with(4, &writer(60, 0)).every(5_000, 4_500, hold).every(10_000, 50, blackout)
 }
 
 /// Writes fill so many segments that the catalog's log is cut, and a node that was away needs a snapshot of it.
