@@ -48,7 +48,8 @@ pub struct Opened {
 /// Without an `engine`, that is the one that suits `encryption`.
 ///
 /// If damage keeps fjall from opening, single wrong bytes are corrected. A store that still does not open is quarantined,
-/// with a warning, and an empty one opened in its place. A store that is in use by another process, or was written by another engine or version, is refused and left unchanged.
+/// with a warning, and an empty one opened in its place. A store that is in use by another process, or was written by
+/// another engine or version, is refused and left unchanged.
 pub fn open(
     engine: Option<Engine>,
     path: &Path,

@@ -110,6 +110,41 @@ fn one_wrong_byte_in_any_file_does_not_cost_the_store() {
     }
 }
 
+fn change_file(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = std::fs::read(file).unwrap();
+    change(&mut bytes);
+    std::fs::write(file, bytes).unwrap();
+}
+
+#[test]
+fn a_wrong_byte_is_corrected_although_the_items_of_its_file_are_damaged_too() {
+    // These lie in the trailer, in the table of contents, and in the metadata.
+    for distance_from_end in [20, 45, 250] {
+        for kind in [2, 3] {
+            let (subject, _) = closed_fjall();
+            let path = subject.directory.path();
+            change_file(&files_of_items(path)[kind], |bytes| {
+                bytes[..64].fill(0);
+                let offset = bytes.len() - distance_from_end;
+                bytes[offset] ^= 1;
+            });
+            assert_eq!(
+                open_one(Engine::Fjall, path).unwrap().quarantined,
+                None,
+                "{distance_from_end} in {kind}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_wrong_byte_in_the_name_of_the_format_is_corrected() {
+    let (subject, _) = closed_fjall();
+    let path = subject.directory.path();
+    change_file(&path.join("fjall/version"), |bytes| bytes[0] ^= 1);
+    assert_eq!(get(&*open_whole(Engine::Fjall, path), "a"), text("x"));
+}
+
 #[test]
 fn two_wrong_bytes_in_a_list_are_not_corrected() {
     let (subject, _) = closed_fjall();

@@ -4,12 +4,14 @@
 //! there would cost the node all its items. These parts have checksums of 128 bits. So every other value of every byte is tried,
 //! and a value that makes the checksum match is the original one.
 //!
-//! | the wrong byte is in              | what confirms the correction                         |
-//! |-----------------------------------|------------------------------------------------------|
-//! | `current`, which names the list   | the number and the checksum of a list                |
-//! | the list of files                 | the checksum in `current`                            |
-//! | a block of a table                | the checksums in the block's header                  |
-//! | the end of a table or a blob file | the checksum of the whole file, which the list holds |
+//! | the wrong byte is in                   | what confirms the correction                         |
+//! |----------------------------------------|------------------------------------------------------|
+//! | `version`                              | its constant first bytes                             |
+//! | `current`, which names the list        | the number and the checksum of a list                |
+//! | a block                                | the checksums in the block's header                  |
+//! | the table of contents, or the trailer  | the checksum in the trailer                          |
+//! | the rest of the list of files          | the checksum in `current`                            |
+//! | the rest of the end of any other file  | the checksum of the whole file, which the list holds |
 
 use std::{
     collections::HashSet,
@@ -20,14 +22,15 @@ use std::{
     path::Path,
 };
 
+use bytes::Buf;
 use lsm_tree::{
     coding::Decode,
-    file::{BLOBS_FOLDER, CURRENT_VERSION_FILE, TABLES_FOLDER},
+    file::{BLOBS_FOLDER, CURRENT_VERSION_FILE, MAGIC_BYTES, TABLES_FOLDER},
     table::block::Header,
 };
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
-use super::files::{KEYSPACES, children, parse_pointer};
+use super::files::{KEYSPACES, VERSION, children, parse_pointer};
 
 /// A file is read into memory whole. A larger one is left as it is.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -37,19 +40,38 @@ const ANY_VALUE_BYTES_MAX: usize = 8 * 1024;
 const ONE_BIT_BYTES_MAX: usize = 128 * 1024;
 /// How much of the end of a file is searched. That is enough for the metadata, with two keys, and for the table of contents.
 const TAIL_BYTES: usize = 8 * 1024;
-/// A search that finds nothing takes about a second. After this many, the damage is too heavy to go on.
+/// How much of the end of a file is enough for the table of contents and the trailer.
+const CONTENTS_BYTES: usize = 1024;
+/// A search in a block takes about a second if it finds nothing. After this many, the damage is too heavy to search more blocks.
 const FAILED_SEARCHES_MAX: u32 = 16;
+/// The beginning of the file `version`.
+const VERSION_MAGIC: &[u8] = b"FJL";
+/// The beginning of a file's trailer: a magic number, the format's version, and the kind of checksum.
+const TRAILER_MAGIC: &[u8] = b"SFA!\x01\x00";
+/// The rest of a trailer is the checksum (16 bytes), the offset (8) and the length (8) of the table of contents.
+const TRAILER_BYTES: usize = TRAILER_MAGIC.len() + 32;
 
 /// Corrects what it can in the store at `path`, which must not be open. Returns whether it has changed a file.
 pub(crate) fn correct_store(path: &Path) -> bool {
     tracing::info!(path = %path.display(), "the item store does not open; checking its files for wrong bytes");
     let mut corrector = Corrector::default();
+    if let Err(error) = corrector.correct_beginning(&path.join(VERSION), VERSION_MAGIC) {
+        tracing::warn!(%error, path = %path.display(), "could not check the version of the item store");
+    }
     for keyspace in children(&path.join(KEYSPACES)).unwrap_or_default() {
         if let Err(error) = corrector.correct_keyspace(&keyspace) {
             tracing::warn!(%error, path = %keyspace.display(), "could not check all files of the item store");
         }
     }
     corrector.has_changed_files
+}
+
+/// What a file holds.
+#[derive(Clone, Copy)]
+enum Kind {
+    List,
+    Table,
+    Blob,
 }
 
 #[derive(Default)]
@@ -65,14 +87,14 @@ impl Corrector {
             return Ok(());
         };
         let list = keyspace.join(format!("v{number}"));
-        self.correct_file(&list, &HashSet::from([checksum]), ONE_BIT_BYTES_MAX)?;
+        self.correct_file(&list, Kind::List, &HashSet::from([checksum]))?;
 
         // Any 16 bytes of the list count as a checksum, which saves parsing it. They cannot match a file by chance.
         let listed = fs::read(&list)?;
         let checksums = listed.array_windows().map(|bytes| u128::from_le_bytes(*bytes)).collect();
-        for folder in [TABLES_FOLDER, BLOBS_FOLDER] {
+        for (folder, kind) in [(TABLES_FOLDER, Kind::Table), (BLOBS_FOLDER, Kind::Blob)] {
             for file in children(&keyspace.join(folder))? {
-                if let Err(error) = self.correct_file(&file, &checksums, TAIL_BYTES) {
+                if let Err(error) = self.correct_file(&file, kind, &checksums) {
                     tracing::warn!(%error, file = %file.display(), "could not check a file of the item store");
                 }
             }
@@ -83,22 +105,27 @@ impl Corrector {
     /// Corrects `current`, if only one of its bytes differs from the number and the checksum of a list.
     fn correct_pointer(&mut self, keyspace: &Path) -> io::Result<()> {
         let pointer = keyspace.join(CURRENT_VERSION_FILE);
-        let found = fs::read(&pointer)?;
         for list in children(keyspace)? {
             let Some(number) = list_number(&list) else { continue };
             let checksum = xxh3_128(&fs::read(&list)?);
-            let expected = [&number.to_le_bytes()[..], &checksum.to_le_bytes()].concat();
-            let Some(found) = found.get(..expected.len()) else { return Ok(()) };
-            let wrong: Vec<usize> = (0..found.len()).filter(|at| found[*at] != expected[*at]).collect();
-            if let [offset] = wrong[..] {
-                return self.write_byte(&pointer, offset, expected[offset]);
-            }
+            self.correct_beginning(&pointer, &[&number.to_le_bytes()[..], &checksum.to_le_bytes()].concat())?;
         }
         Ok(())
     }
 
-    /// Corrects the blocks of a file, and then its last `tail_bytes`. An intact file has one of the `checksums`.
-    fn correct_file(&mut self, path: &Path, checksums: &HashSet<u128>, tail_bytes: usize) -> io::Result<()> {
+    /// Makes a small file begin with `expected`, if only one byte differs.
+    fn correct_beginning(&mut self, path: &Path, expected: &[u8]) -> io::Result<()> {
+        let found = fs::read(path)?;
+        let Some(found) = found.get(..expected.len()) else { return Ok(()) };
+        let wrong: Vec<usize> = (0..found.len()).filter(|at| found[*at] != expected[*at]).collect();
+        match wrong[..] {
+            [offset] => self.write_byte(path, offset, expected[offset]),
+            _ => Ok(()),
+        }
+    }
+
+    /// Corrects a list, a table or a blob file. An intact file has one of the `checksums`.
+    fn correct_file(&mut self, path: &Path, kind: Kind, checksums: &HashSet<u128>) -> io::Result<()> {
         if fs::metadata(path)?.len() > FILE_BYTES_MAX {
             return Ok(());
         }
@@ -107,11 +134,17 @@ impl Corrector {
         if is_intact(&bytes) {
             return Ok(());
         }
-        let mut corrected = Vec::new();
-        let blocks_end = self.correct_blocks(&mut bytes, &mut corrected);
-        if !is_intact(&bytes) {
-            let tail_start = blocks_end.max(bytes.len().saturating_sub(tail_bytes));
-            corrected.extend(self.correct_tail(&mut bytes, tail_start, checksums));
+        let tail_start = bytes.len().saturating_sub(TAIL_BYTES);
+        let mut corrected = Vec::from_iter(correct_contents(&mut bytes));
+        let unchecked_start = match kind {
+            Kind::List => 0,
+            Kind::Table => self.correct_blocks(&mut bytes, 0, &mut corrected).max(tail_start),
+            // The only block of a blob file is its metadata.
+            Kind::Blob => self.correct_blocks(&mut bytes, tail_start, &mut corrected),
+        };
+        // A file without a table of contents is one that a crash has left unfinished, or is heavily damaged.
+        if has_intact_contents(&bytes) && !is_intact(&bytes) {
+            corrected.extend(correct_tail(&mut bytes, unchecked_start, checksums));
         }
         for offset in corrected {
             self.write_byte(path, offset, bytes[offset])?;
@@ -119,40 +152,27 @@ impl Corrector {
         Ok(())
     }
 
-    /// Corrects the blocks with which a table begins, and adds the offsets of wrong bytes to `corrected`. Returns where they end.
-    fn correct_blocks(&mut self, bytes: &mut [u8], corrected: &mut Vec<usize>) -> usize {
-        let mut start = 0;
-        while let Some((header, data)) = block_at(bytes, start, corrected) {
+    /// Corrects the blocks from `start` on, and adds the offsets of wrong bytes to `corrected`. Returns the offset of the first
+    /// byte that is in no block.
+    fn correct_blocks(&mut self, bytes: &mut [u8], mut start: usize, corrected: &mut Vec<usize>) -> usize {
+        let mut first_gap = None;
+        while start < bytes.len() {
+            let Some((header, data)) = block_at(bytes, start, corrected) else {
+                first_gap.get_or_insert(start);
+                // More blocks follow after another section of the file, and after a lost sector.
+                start = next_header(bytes, start + 1);
+                continue;
+            };
             let matches_header = |data: &[u8]| xxh3_128(data) == header.checksum.into_u128();
-            if !matches_header(&bytes[data.clone()]) {
-                let wrong = self.search(&mut bytes[data.clone()], &matches_header);
-                corrected.extend(wrong.map(|offset| data.start + offset));
+            if !matches_header(&bytes[data.clone()]) && self.failed_searches < FAILED_SEARCHES_MAX {
+                match correct_one_byte(&mut bytes[data.clone()], &matches_header) {
+                    Some(offset) => corrected.push(data.start + offset),
+                    None => self.failed_searches += 1,
+                }
             }
             start = data.end;
         }
-        start
-    }
-
-    /// Returns the offset of the wrong byte in the file.
-    fn correct_tail(&mut self, bytes: &mut [u8], start: usize, checksums: &HashSet<u128>) -> Option<usize> {
-        let (head, tail) = bytes.split_at_mut(start);
-        let mut after_head = Xxh3Default::new();
-        after_head.update(head);
-        let completes_file = |tail: &[u8]| {
-            let mut hasher = after_head.clone();
-            hasher.update(tail);
-            checksums.contains(&hasher.digest128())
-        };
-        self.search(tail, &completes_file).map(|offset| start + offset)
-    }
-
-    fn search(&mut self, bytes: &mut [u8], is_right: &dyn Fn(&[u8]) -> bool) -> Option<usize> {
-        if self.failed_searches >= FAILED_SEARCHES_MAX {
-            return None;
-        }
-        let offset = correct_one_byte(bytes, is_right);
-        self.failed_searches += u32::from(offset.is_none());
-        offset
+        first_gap.unwrap_or(bytes.len())
     }
 
     /// A crash cannot tear a write of one byte.
@@ -171,6 +191,47 @@ fn list_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_prefix('v')?.parse().ok()
 }
 
+/// Whether the bytes end with a table of contents and a trailer that match.
+fn has_intact_contents(file: &[u8]) -> bool {
+    let Some((before, trailer)) = file.split_last_chunk::<TRAILER_BYTES>() else { return false };
+    let Some(mut fields) = trailer.strip_prefix(TRAILER_MAGIC) else { return false };
+    let checksum = fields.get_u128_le();
+    let offset = fields.get_u64_le();
+    let length = fields.get_u64_le();
+    let contents = usize::try_from(offset).ok().and_then(|offset| before.get(offset..));
+    contents.is_some_and(|contents| contents.len() as u64 == length && xxh3_128(contents) == checksum)
+}
+
+/// Corrects the table of contents or the trailer of a file. Returns the offset of the wrong byte.
+fn correct_contents(bytes: &mut [u8]) -> Option<usize> {
+    if has_intact_contents(bytes) {
+        return None;
+    }
+    let end = bytes.len().saturating_sub(CONTENTS_BYTES)..bytes.len();
+    correct_one_byte_in(bytes, end, &has_intact_contents)
+}
+
+/// Corrects a byte from `start` on, so that the whole file has one of the `checksums`. Returns the offset of that byte.
+fn correct_tail(bytes: &mut [u8], start: usize, checksums: &HashSet<u128>) -> Option<usize> {
+    let (head, tail) = bytes.split_at_mut(start);
+    let mut after_head = Xxh3Default::new();
+    after_head.update(head);
+    let completes_file = |tail: &[u8]| {
+        let mut hasher = after_head.clone();
+        hasher.update(tail);
+        checksums.contains(&hasher.digest128())
+    };
+    correct_one_byte(tail, &completes_file).map(|offset| start + offset)
+}
+
+/// The offset of the first header of a block from `start` on, or the end of the file. One byte of the magic number may be wrong.
+fn next_header(bytes: &[u8], start: usize) -> usize {
+    let is_magic =
+        |found: &[u8]| found.iter().zip(MAGIC_BYTES).filter(|(found, magic)| **found != *magic).count() <= 1;
+    let distance = bytes[start..].windows(MAGIC_BYTES.len()).position(is_magic);
+    distance.map_or(bytes.len(), |distance| start + distance)
+}
+
 /// The header of the block at `start`, and the range of its data. Adds the offset of a wrong byte of the header to `corrected`.
 fn block_at(bytes: &mut [u8], start: usize, corrected: &mut Vec<usize>) -> Option<(Header, Range<usize>)> {
     let decode = |mut encoded: &[u8]| Header::decode_from(&mut encoded).ok();
@@ -187,12 +248,21 @@ fn block_at(bytes: &mut [u8], start: usize, corrected: &mut Vec<usize>) -> Optio
 
 /// Changes one byte so that `is_right` holds, and returns its offset. If no such change is found, `bytes` stay as they were.
 fn correct_one_byte(bytes: &mut [u8], is_right: &dyn Fn(&[u8]) -> bool) -> Option<usize> {
-    let length = bytes.len();
+    correct_one_byte_in(bytes, 0..bytes.len(), is_right)
+}
+
+/// The same, where the wrong byte is known to have one of these `offsets`.
+fn correct_one_byte_in(
+    bytes: &mut [u8],
+    offsets: Range<usize>,
+    is_right: &dyn Fn(&[u8]) -> bool,
+) -> Option<usize> {
+    let length = offsets.len();
     // Single bits come first, because they are the usual damage.
     let one_bit = (1..=u8::MAX).filter(|bits| bits.is_power_of_two() && length <= ONE_BIT_BYTES_MAX);
     let more_bits = (1..=u8::MAX).filter(|bits| !bits.is_power_of_two() && length <= ANY_VALUE_BYTES_MAX);
     for wrong_bits in one_bit.chain(more_bits) {
-        for offset in 0..length {
+        for offset in offsets.clone() {
             bytes[offset] ^= wrong_bits;
             if is_right(bytes) {
                 return Some(offset);

@@ -21,7 +21,7 @@ use crate::{
 
 pub(super) const KEYSPACES: &str = "keyspaces";
 /// fjall creates this file last, and takes a directory without it for a new store.
-const VERSION: &str = "version";
+pub(super) const VERSION: &str = "version";
 const READ_BYTES: usize = 256 * 1024;
 
 /// Makes sure that `path` holds a store that fjall can open, or fails. `create` makes an empty store in a directory, and closes it.
