@@ -118,6 +118,27 @@ def test_flipped_bits_in_the_list_of_tables_bring_back_no_old_items(tmp_path, wr
         assert f"{listing.name} does not match its checksum" in node.log()
 
 
+def first_entries_offset(content):
+    """An offset in the payload of a segment's first frame with entries. See segment.rs and frame.rs of the log."""
+    [checkpoint_bytes] = struct.unpack_from("<I", content, 44)
+    start = 64 + checkpoint_bytes
+    while True:
+        start += -start % 8
+        if content[start + 52] == 1:
+            return start + 60
+        start += struct.unpack_from("<I", content, start)[0]
+
+
+@pytest.mark.parametrize("lane", ["plain", "stream"])
+def test_a_node_starts_on_a_flipped_bit_in_the_first_entry_of_a_group(tmp_path, lane):
+    node = stopped_node(tmp_path)
+    [segment] = node.data.glob(f"log/{lane}/*.segment")
+    flip_bit(segment, first_entries_offset(segment.read_bytes()))
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+        put_all(node, "orders", WRITTEN)
+
+
 def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):
     node = stopped_node(tmp_path)
     file = item_file(node)

@@ -206,7 +206,14 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read_patiently((range.start_bound().cloned(), range.end_bound().cloned()), usize::MAX).await
+        let range = (range.start_bound().cloned(), range.end_bound().cloned());
+        // openraft gives a range in this form only when it wants the id of an entry, and ignores the payload.
+        if let (Bound::Included(index), Bound::Included(last)) = range
+            && index == last
+        {
+            return self.read_for_id(index);
+        }
+        self.read_patiently(range, usize::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -223,6 +230,18 @@ impl LogReader {
     /// The last position in the log.
     pub(super) fn last(&self) -> Option<Position> {
         self.log.state(self.group)?.last
+    }
+
+    /// Reads one entry, or makes a blank one with the same id if the entry is damaged. A group looks up ids while it starts. It
+    /// cannot wait for a repair then, because repairs need the catalog's group.
+    fn read_for_id(&self, index: u64) -> io::Result<Vec<Entry>> {
+        match self.read(index..=index, usize::MAX) {
+            Err(error) if is_unreadable(&error) => {
+                let term = self.log.term_of(self.group, index).map_err(io::Error::other)?.ok_or(error)?;
+                Ok(vec![Entry { log_id: log_id(Position::new(term, index)), payload: EntryPayload::Blank }])
+            }
+            result => result,
+        }
     }
 
     /// A failed read makes the node repair its log. This waits for that.
