@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import subprocess
 
 import pytest
@@ -199,7 +200,20 @@ def test_recover_continues_with_one_of_three_nodes_that_all_refuse_their_logs(tm
         assert survivor.scan("orders", ConsistentRead=True) == WRITTEN
 
 
-def test_recover_keeps_the_flushed_items_of_partitions_that_began_after_the_cut(tmp_path):
+def interrupt_recovery(node):
+    """Kills a recovery that has confirmed its cut by beginning new segments, and has not yet given the partitions new logs."""
+    segments = list(node.data.glob("log/*/*.segment"))
+    old = [segment for segment in segments if segment.parent.name in ("plain", "stream")]
+    following = node.data / f"log/plain/{max(int(segment.stem) for segment in old) + 1:016}.segment"
+    with BadDisk(node).holding_syncs(f"plain/{following.name}"):
+        command = [PROGRAM, "recover", "--data", node.data, "--yes"]
+        with subprocess.Popen(command, env={**os.environ, **node.variables}) as recovery:
+            until("the cut is confirmed", following.exists)
+            recovery.kill()
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_recover_keeps_the_flushed_items_of_partitions_that_began_after_the_cut(tmp_path, is_interrupted):
     with Served(tmp_path) as node:
         node.create(WRITTEN, TableName="before_the_cut")
         node.create(WRITTEN, TableName="streamed", StreamSpecification=STREAM)
@@ -211,6 +225,8 @@ def test_recover_keeps_the_flushed_items_of_partitions_that_began_after_the_cut(
     offset = segment.read_bytes().index(b"before_the_cut")
     flip_bit(segment, offset)
     flip_bit(segment, offset + 1)
+    if is_interrupted:
+        interrupt_recovery(node)
 
     assert "will be empty" not in run("recover", "--data", node.data, "--yes")
     with node, contextlib.ExitStack() as stack:

@@ -112,6 +112,11 @@ impl Recovery {
         let log = Log::open(environment.files.clone(), data.join("log"), options)?;
         let stores = (environment.stores)(data, encryption.as_ref())?;
         let (machine, _) = CatalogMachine::open(stores.catalog).map_err(unreadable_catalog)?;
+        // A recovery writes the new id first. Its next writes make the log forget that it has lost its end.
+        let was_interrupted = identity.cluster_id != machine.stored().cluster_id;
+        if was_interrupted {
+            log.assume_unknown_loss();
+        }
         let catalog = machine.with_log_applied(&log).map_err(unreadable_catalog)?;
         let incomplete_tables = tables_with_holes(&catalog, &stores.items.repair().holes());
         // No other replica will refill them.

@@ -232,7 +232,7 @@ fn read_lane(files: &dyn Files, dir: &Path, lane: Lane, options: &Options) -> Re
         let mut runs = runs.filter(|runs| !last || has_lists(segment, runs));
         if runs.is_none() && !last {
             runs = corrected_runs(segment)?;
-            *is_corrected = true;
+            *is_corrected = runs.is_some();
         }
         let at = segment.capacity - TRAILER_BYTES;
         match &runs {

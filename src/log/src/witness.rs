@@ -20,7 +20,13 @@
 //! | 4 | length of what follows |
 //! |   | the write's groups, like a checkpoint |
 
-use std::{collections::BTreeMap, io, ops::Range, path::Path, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    io,
+    ops::Range,
+    path::Path,
+    sync::{Mutex, OnceLock},
+};
 
 use bytes::{Buf, BufMut, Bytes};
 use watertable_core::model::id::{GroupId, Position};
@@ -54,7 +60,7 @@ pub(super) struct Witness {
     state: Mutex<State>,
     /// Held while the files are written.
     writing: Mutex<()>,
-    unknown_loss: Option<Error>,
+    unknown_loss: OnceLock<Error>,
 }
 
 #[derive(Default)]
@@ -105,6 +111,7 @@ impl Witness {
         if state.lost != stored {
             store_lost(files, dir, &state.lost).map_err(Error::io("write", dir.join(LOST_FILE)))?;
         }
+        let unknown_loss = unknown_loss.map_or_else(OnceLock::new, OnceLock::from);
         Ok(Self { state: Mutex::new(state), writing: Mutex::default(), unknown_loss })
     }
 
@@ -150,7 +157,20 @@ impl Log {
     /// The error that describes a loss of synced writes whose contents are unknown. The log is as it was at some earlier time,
     /// so its groups may have forgotten votes and entries. The next write makes the log forget this loss.
     pub fn unknown_loss(&self) -> Option<Error> {
-        self.0.shared.witness.unknown_loss.clone()
+        self.0.shared.witness.unknown_loss.get().cloned()
+    }
+
+    /// Makes [`unknown_loss`](Self::unknown_loss) report a loss. For a caller that knows that an earlier process may have written
+    /// to the log after such a loss.
+    pub fn assume_unknown_loss(&self) {
+        let Shared { witness, dir, .. } = &*self.0.shared;
+        let what = "the log may have lost its end before an earlier process wrote to it";
+        witness.unknown_loss.get_or_init(|| Error::Corrupt {
+            file: dir.clone(),
+            offset: 0,
+            group: None,
+            what,
+        });
     }
 
     /// The last position that a group had before the log lost its end, while the group is not that far again.
