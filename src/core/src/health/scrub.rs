@@ -116,9 +116,7 @@ fn summary(passes: &[&ScrubPass], nodes: usize) -> Option<Finding> {
     };
     let mut text = format!("The last scrub{scope} ended at {}Z, and found {found}.", label_of(ended_ms));
     if unchecked > 0 {
-        text += &format!(
-            " The scrub was incomplete: the replicas of {unchecked} of the partitions were not compared."
-        );
+        text += &format!(" The scrub was incomplete: it did not compare {unchecked} of the partitions.");
     }
     if problems > 0 {
         text += " Any fault that is not repaired yet is listed as a warning or a problem.";

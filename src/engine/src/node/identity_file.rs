@@ -1,9 +1,12 @@
 //! `node.json` while the node runs. Only a start reads that file, so the scrub compares it with what the node has stored.
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, time::Duration};
 
 use tokio::sync::Mutex;
 use watertable_runtime::{Environment, Identity};
+
+/// The pause between two attempts to restore the file.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A node's identity on its disk.
 pub(super) struct IdentityFile {
@@ -27,20 +30,27 @@ impl IdentityFile {
         Ok(())
     }
 
-    /// Writes the file again if it is missing, unreadable or different. Returns whether it was intact.
-    pub(super) async fn scrub(&self) -> bool {
+    /// Whether the file can be read, and holds what was stored.
+    pub(super) async fn is_intact(&self) -> bool {
         let stored = self.stored.lock().await;
         let environment = self.environment.clone();
         let data = self.data.clone();
         let found = self.environment.blocking(move || Identity::load(&environment, &data)).await.flatten();
-        if found.is_ok_and(|found| found.as_ref() == Some(&*stored)) {
-            return true;
+        found.is_ok_and(|found| found.as_ref() == Some(&*stored))
+    }
+
+    /// Writes the file again, and keeps trying until that has succeeded.
+    pub(super) async fn restore(&self) {
+        while let Err(error) = self.write_stored().await {
+            tracing::error!(%error, "node.json is damaged, and could not be written again; do not restart this node");
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        match self.write(stored.clone()).await {
-            Ok(()) => tracing::warn!("node.json was damaged, and is written again; check the disk"),
-            Err(error) => tracing::error!(%error, "node.json is damaged, and could not be written again"),
-        }
-        false
+        tracing::warn!("node.json was damaged, and is written again; check the disk");
+    }
+
+    async fn write_stored(&self) -> io::Result<()> {
+        let stored = self.stored.lock().await;
+        self.write(stored.clone()).await
     }
 
     async fn write(&self, identity: Identity) -> io::Result<()> {

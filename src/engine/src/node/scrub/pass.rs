@@ -38,11 +38,20 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
         pass.partitions = groups.len() as u64;
     });
     drop(catalog);
-    if !node.shared.identity_file.scrub().await {
-        node.shared.scrubs.update(|pass| pass.damaged_files += 1);
-    }
-    verify_log(node, is_urgent).await;
-    verify_items(node, is_urgent).await;
+    let identity_file = &node.shared.identity_file;
+    let is_identity_intact = identity_file.is_intact().await;
+    node.shared.scrubs.update(|pass| pass.damaged_files += u64::from(!is_identity_intact));
+    let restoring = async {
+        if !is_identity_intact {
+            identity_file.restore().await;
+        }
+    };
+    let verifying = async {
+        verify_log(node, is_urgent).await;
+        verify_items(node, is_urgent).await;
+    };
+    // The pass does not end while the node could not start again, so no report calls that fault repaired.
+    futures::future::join(restoring, verifying).await;
     while let Some(group) = groups.pop() {
         let children = check_partition(node, group, is_urgent).await;
         node.shared.scrubs.update(|pass| {
