@@ -48,7 +48,7 @@ def test_other_items_that_are_accepted_do_not_end_the_wait(node, postgres, start
     # The sink writes only the last change of each item, so the next process meets no streak.
     for item in numbered(30, n=3):
         table.put(item, {"id": f"new {item['id']}", "region": "north"})
-    second = start([node], table, "--to", postgres.url, *table.on_failure)
+    second = start([node], table, "--to", postgres.url, *table.on_failure, "--max-refused", "20")
     until("the sink has decided", lambda: {"WAITING", "FOLLOWING"} & {report["phase"] for report in second.reports()})
     assert table.failed_ids() == failed
     assert len(postgres.items(table)) == 30 - len(failed)
@@ -167,6 +167,18 @@ def test_a_running_sink_carries_out_a_retry(node, destination, start):
     table.retry(destination)
     assert (table.failed_ids(), destination.items(table)) == ([], [{"id": "a", "n": 2}])
     sink.reaches("FOLLOWING")
+    stop(sink)
+
+
+def test_a_retry_for_nats_may_name_one_table_of_a_busy_sink(node, nats, start):
+    table, other = Table(node), Table(node)
+    sink = start([node], table, other, "--to", nats.url, *plain(nats), *table.on_failure, "--idle-interval", "1s")
+    sink.reaches("FOLLOWING")
+    with refusing_all(nats, table):
+        table.put({"id": "a"})
+        until("the item is in the failure table", table.failed_ids)
+    table.retry(nats)
+    assert table.failed_ids() == []
     stop(sink)
 
 

@@ -303,7 +303,7 @@ impl<'a> Process<'a> {
 /// `retry_error`: why the same changes have failed together with the failure table's items.
 fn explain_violation(why: &str, retry_error: Option<&str>) -> String {
     let problem = format!(
-        "{why}. The sink goes on once the items satisfy this constraint, and none that it needs is refused"
+        "{why}. The sink goes on once the items satisfy this constraint. A missing row may be in the failure table"
     );
     match retry_error.filter(|retry_error| *retry_error != why) {
         Some(retry_error) => {

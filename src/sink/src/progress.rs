@@ -182,7 +182,9 @@ impl Progress {
 pub(crate) fn check_tables_of_standby(before: &[Progress], now: &[Progress]) -> Result<(), Error> {
     for (earlier, progress) in before.iter().zip(now) {
         let has_moved = earlier.id == progress.id && earlier.resolved_ms != progress.resolved_ms;
-        let Some(count) = progress.tables.filter(|_| has_moved) else { continue };
+        // NATS and OpenSearch save one table after another, so a new count may not have reached all tables yet.
+        let is_settled = earlier.tables == progress.tables;
+        let Some(count) = progress.tables.filter(|_| has_moved && is_settled) else { continue };
         let own_count = now.iter().filter(|other| other.tables == Some(count)).count();
         if own_count < count {
             return Err(Error::Invalid(format!(

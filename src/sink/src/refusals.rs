@@ -65,7 +65,7 @@ impl Refusals {
             held: BTreeMap::new(),
             streak: streak.iter().copied().collect(),
             held_of_streak: BTreeSet::new(),
-            suspects: Suspects::load(suspects, refused_max),
+            suspects: Suspects::load(suspects),
         }
     }
 
@@ -86,12 +86,12 @@ impl Refusals {
             } else if change.body.is_some() {
                 self.streak.clear();
                 self.held_of_streak.clear();
-                self.suspects.on_resolved(hash);
+                self.suspects.on_accepted(hash);
             } else {
                 // A broken destination may well accept deletions.
                 self.streak.remove(&hash);
                 self.held_of_streak.remove(&hash);
-                self.suspects.on_resolved(hash);
+                self.suspects.on_deleted(hash);
             }
         }
         for refusal in refusals {
@@ -102,6 +102,11 @@ impl Refusals {
     fn on_refused(&mut self, hash: u64) {
         self.streak.insert(hash);
         self.held_of_streak.insert(hash);
+        if self.is_streak_too_long() && self.suspects.is_empty() {
+            for hash in self.streak.difference(&self.held_of_streak) {
+                self.suspects.add_set_aside(*hash);
+            }
+        }
         if self.is_streak_too_long() || !self.suspects.is_empty() {
             for hash in std::mem::take(&mut self.held_of_streak) {
                 self.suspects.on_refused(hash);
@@ -121,7 +126,8 @@ impl Refusals {
 
     /// Whether the held changes must wait, because the destination counts as broken.
     pub(crate) fn is_destination_broken(&self) -> bool {
-        let is_suspect = self.is_streak_too_long() || !self.suspects.is_empty();
+        let is_suspect =
+            self.is_streak_too_long() || self.suspects.shows_broken_destination(self.refused_max);
         is_suspect && !self.held.is_empty()
     }
 
@@ -133,11 +139,18 @@ impl Refusals {
 
     /// To be called before a commit moves the position.
     pub(crate) fn on_committing(&mut self) {
-        self.suspects.forget_resolved();
+        self.drop_cleared_suspects();
+        self.suspects.forget_accepted();
+    }
+
+    fn drop_cleared_suspects(&mut self) {
+        if !self.suspects.shows_broken_destination(self.refused_max) {
+            self.suspects = Suspects::default();
+        }
     }
 
     pub(crate) fn saved_suspects(&self) -> Option<SavedSuspects> {
-        self.suspects.save(self.refused_max)
+        self.suspects.save()
     }
 
     pub(crate) fn saved_streak(&self) -> Vec<u64> {
@@ -149,6 +162,7 @@ impl Refusals {
     }
 
     pub(crate) fn take_held(&mut self) -> Vec<Held> {
+        self.drop_cleared_suspects();
         self.held_of_streak.clear();
         std::mem::take(&mut self.held).into_values().flatten().collect()
     }
@@ -224,13 +238,40 @@ mod tests {
     #[test]
     fn bad_items_that_are_deleted_one_in_each_session_add_up() {
         let mut saved = None;
-        let sessions = ["a! b! c! d! x+", "b! c! d! x+ a-", "c! d! x+ a- b-"].map(|words| {
+        let sessions = ["a! b! c! d! e! x+", "b! c! d! e! x+ a-", "c! d! e! x+ a- b-"].map(|words| {
             let mut refusals = Refusals::new(true, 4, &[], saved.as_ref());
             write(&mut refusals, words);
             saved = refusals.saved_suspects();
             refusals.is_destination_broken()
         });
         assert_eq!(sessions, [true, true, false]);
+    }
+
+    #[test]
+    fn short_lived_items_do_not_end_the_wait() {
+        let mut refusals = Refusals::new(true, 2, &[], None);
+        write(&mut refusals, "a! b! k! l! m! x+ k- l- m-");
+        assert!(refusals.is_destination_broken());
+    }
+
+    #[test]
+    fn a_higher_limit_that_the_items_reach_too_does_not_end_the_wait() {
+        let mut refusals = Refusals::new(true, 2, &[], None);
+        write(&mut refusals, "a! b! c! d!");
+        let mut resumed = Refusals::new(true, 4, &[], refusals.saved_suspects().as_ref());
+        write(&mut resumed, "a! x+ b! y+");
+        assert!(resumed.is_destination_broken());
+    }
+
+    #[test]
+    fn items_in_the_failure_table_count_towards_the_limit_during_the_wait() {
+        let mut refusals = Refusals::new(true, 3, &[], None);
+        write(&mut refusals, "a! b!");
+        refusals.take_held();
+        write(&mut refusals, "c! x+");
+        let mut resumed = Refusals::new(true, 3, &[], refusals.saved_suspects().as_ref());
+        write(&mut resumed, "c! x+");
+        assert!(resumed.is_destination_broken());
     }
 
     #[test]

@@ -111,7 +111,10 @@ impl Session<'_> {
             if process.is_retry && !self.is_retry_requested(&seen, true).await? {
                 return Ok(None);
             }
-            check_tables_of_standby(&seen_before, &seen)?;
+            // A retry does not stay the active process, so it may name only some of the tables.
+            if !process.is_retry {
+                check_tables_of_standby(&seen_before, &seen)?;
+            }
             let difference = seen.iter().find_map(|progress| self.other_failure_table(progress));
             seen_before = seen;
             self.check_patience(began.elapsed(), difference.as_deref())?;

@@ -314,9 +314,9 @@ impl<'a> Writer<'a> {
         let refusals = &self.refusals[table];
         let cause = refusals.held().last().map_or("", |held| &held.cause);
         format!(
-            "{} has refused {} or more items of table {} in a row, so the sink takes it for broken, and waits. If the items are at \
+            "{} has refused too many items of table {} in a row, so the sink takes it for broken, and waits. If the items are at \
              fault, give --max-refused 0 to put them into the failure table. The last error: {cause}",
-            self.options.address, self.options.refused_max, self.progress[table].table.name,
+            self.options.address, self.progress[table].table.name,
         )
     }
 
