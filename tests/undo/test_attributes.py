@@ -266,6 +266,19 @@ def test_a_kept_attribute_stays_in_both_halves_of_a_transfer(table):
     assert table.numbers("balance") == {"payer": 90, "payee": 110}
 
 
+def test_keep_does_not_tear_a_transfer_to_a_new_item(table):
+    table.put("payer", balance=100)
+    since = mark()
+    changed = [item("payer", balance=90, note=1), item("payee", balance=10)]
+    table.node.db.transact_write_items(TransactItems=[{"Put": {"TableName": table.name, "Item": one}} for one in changed])
+    flags = ["--to", mark(), "--by-attribute", "--keep", "balance"]
+    assert table.undo(since, *flags) == {"restored": 2}, "without a later change, the transfer is put back whole"
+
+    table.update("payer", visits=1)
+    assert table.undo(since, *flags, "--yes") == {"partialTransaction": 2}
+    assert table.numbers("balance") == {"payer": 90, "payee": 10}
+
+
 def test_new_images_stay_hidden(nodes):
     table = Table(nodes[0], "OLD_IMAGE")
     since, ended = damage(table, "a"), mark()

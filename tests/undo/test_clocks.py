@@ -180,7 +180,7 @@ def test_a_table_that_is_created_in_a_misdated_span_counts_from_its_first_change
 
     get = ["item", "get", table.name, json.dumps({"id": "a"}), "--at"]
     assert json.loads(node.run(*get, deployed, "--output", "json"))["n"] == 5
-    assert "created later" in node.run(*get, too_early, code=1)
+    assert "a clock was ahead" in node.run(*get, too_early, code=2)
     assert "would empty it" in node.run("undo", table.name, "--from", too_early, "--yes", code=2)
     assert table.undo(deployed, "--yes") == {"restored": 1}
     assert table.numbers() == {"a": 5}

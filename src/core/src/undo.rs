@@ -29,6 +29,7 @@ use crate::{
         Corrupt,
         index::Expiry,
         limits::{TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX},
+        lookup::Entries,
     },
     stream::Record,
 };
@@ -88,8 +89,8 @@ pub struct Rules {
     pub allows_partial: bool,
     /// Whether conflicts are put back by attribute, where that is possible.
     pub by_attribute: bool,
-    /// The attributes that keep their present values in an item that is put back by attribute, and in each item of a
-    /// selected transaction.
+    /// The attributes that keep their present values in an item that is put back by attribute, and in the other
+    /// items of its group.
     pub kept_attributes: BTreeSet<String>,
     /// Items that have expired by this setting at this time, seconds since 1970, are left alone.
     pub expiry: Option<(Expiry, u64)>,
@@ -100,7 +101,7 @@ pub struct Rules {
 pub struct Reversal {
     /// Its key attributes.
     pub key: Bytes,
-    /// The item before the first selected change. In an item of a transaction that is put back as a whole, the
+    /// The item before the first selected change. If another item of its group has a conflict, the
     /// [kept attributes](Rules::kept_attributes) have their present values.
     pub before: Option<Bytes>,
     /// The item after the last one.
@@ -206,6 +207,17 @@ impl Trail {
         Ok(())
     }
 
+    /// Whether the selected changes have created or deleted the item, and the item has one of these attributes.
+    fn is_created_or_deleted_with(&self, names: &BTreeSet<String>) -> Result<bool, Corrupt> {
+        let ((Some(item), None) | (None, Some(item))) = (&self.before, &self.after) else { return Ok(false) };
+        for name in names {
+            if Entries::of_item(item).find(name)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The bytes that the write takes which puts the item back.
     fn write_bytes(&self) -> usize {
         self.before.iter().chain(&self.after).chain(&self.current).map(Bytes::len).max().unwrap_or(0)
@@ -231,6 +243,8 @@ struct Group {
     transactions: u64,
     /// The changes of its transactions that are not selected, or are in other tables.
     missing: u64,
+    /// Whether one of its items keeps the [kept attributes](Rules::kept_attributes), so that all must.
+    keeps_attributes: bool,
     /// Its items, if only whole ones are put back.
     whole: Members,
     /// Its items in an undo by attribute.
@@ -319,6 +333,14 @@ impl Ledger {
         } else {
             trail.is_overwritten = true;
         }
+        if let Some(transaction) = trail.transaction
+            && trail.is_overwritten
+            && self.rules.by_attribute
+            && !self.rules.kept_attributes.is_empty()
+        {
+            let (root, group) = self.find(transaction)?;
+            self.store([GROUP, &root].concat(), &Link::Root(Group { keeps_attributes: true, ..group }))?;
+        }
         self.store(key, &trail)
     }
 
@@ -346,6 +368,7 @@ impl Ledger {
             }
             group.transactions += other.transactions;
             group.missing += other.missing;
+            group.keeps_attributes |= other.keeps_attributes;
             self.store([GROUP, &child].concat(), &Link::Parent(root))?;
         }
         self.store([GROUP, &root].concat(), &Link::Root(group))?;
@@ -379,6 +402,10 @@ impl Ledger {
             group.whole.add(judgement.whole, trail.write_bytes());
             if !self.has_nothing_to_put_back(trail) {
                 group.by_attribute.add(judgement.by_attribute, trail.write_bytes());
+            }
+            if group.keeps_attributes && trail.is_created_or_deleted_with(&self.rules.kept_attributes)? {
+                // This item cannot keep the attribute, although another item does.
+                group.by_attribute.is_blocked = true;
             }
             if self.outcome(&judgement) == Outcome::Restored {
                 self.scratch.put([MEMBER, &root, &self.position[ITEM.len()..]].concat(), Bytes::new())?;
@@ -432,11 +459,12 @@ impl Ledger {
 
     fn judge(&self, key: &[u8]) -> Result<Judgement, Error> {
         let mut trail: Trail = self.load(&[ITEM, key].concat())?.ok_or(DAMAGED)?;
-        let kept = &self.rules.kept_attributes;
-        // Another item of the transaction may keep these attributes. Putting them back here would undo one half of a transfer.
-        let keeps_attributes = self.rules.by_attribute && !kept.is_empty();
-        if keeps_attributes && trail.transaction.is_some() && !trail.is_overwritten {
-            trail.exclude_attributes(kept)?;
+        // Another item of the group keeps these attributes. Putting them back here would undo one half of a transfer.
+        if let Some(transaction) = trail.transaction
+            && !trail.is_overwritten
+            && self.find(transaction)?.1.keeps_attributes
+        {
+            trail.exclude_attributes(&self.rules.kept_attributes)?;
         }
         let whole = match &trail.before {
             _ if trail.is_interleaved => Outcome::Conflict,

@@ -83,7 +83,7 @@ pub(super) struct Arguments {
     #[arg(long)]
     by_attribute: bool,
     /// With --by-attribute: an attribute that every write sets, such as updatedAt. In an item with a later change, and
-    /// in the items of a transaction, this attribute keeps its present value, and causes no conflict. Can be repeated.
+    /// in the other items of its transaction, this attribute keeps its present value, and causes no conflict. Can be repeated.
     #[arg(long, value_name = "ATTRIBUTE", requires = "by_attribute")]
     keep: Vec<String>,
     /// Also put items back if that undoes only part of a transaction. The transaction's other changes are kept.

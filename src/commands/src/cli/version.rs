@@ -48,6 +48,11 @@ pub(super) async fn at(
     }
     let created_ms = client.describe_table(table).await?.created_ms;
     if at_ms < created_ms && !has_change_until(output, client, &stream_arn, at_ms).await? {
+        if created_ms > time::now_ms() {
+            return Err(unknown(
+                "has no change from before that time, and a clock was ahead when the table was created",
+            ));
+        }
         return Err(Error::Negative(format!(
             "table {table} was created later, at {}",
             time::format_rfc3339(created_ms)
