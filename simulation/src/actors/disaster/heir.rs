@@ -33,7 +33,7 @@ async fn live(cast: &mut Cast, partitions: u32) -> Option<()> {
     let seed = cast.seed;
     let client = shared.client(seed);
     let arn = create(&shared, &client, partitions).await?;
-    prepare(&shared, &client).await?;
+    let was_split_early = prepare(&shared, &client).await?;
     let restoring = async {
         let mut restored = Vec::new();
         while cast.goes_on() && restored.len() < RESTORES_MAX {
@@ -48,7 +48,7 @@ async fn live(cast: &mut Cast, partitions: u32) -> Option<()> {
     settle(&shared).await;
     let source = until(&shared, "read the stream", async || all_records(&client, &arn).await.ok()).await?;
     for (target, time_ms) in restored? {
-        let received = consume(&shared, &client, &target).await?;
+        let received = consume(&shared, &client, &target, was_split_early).await?;
         shared.history(|history| {
             history.inheritances.push(Inheritance { time_ms, received, source: source.clone() })
         });
@@ -66,24 +66,18 @@ fn membership(table: &TableName) -> OpenConsumer {
     }
 }
 
-/// Turns on point-in-time recovery and creates the consumer, before the first write.
-async fn prepare(shared: &Shared, client: &Client) -> Option<()> {
+/// Turns on point-in-time recovery and creates the consumer, before the first write. Returns whether a partition was split by then.
+async fn prepare(shared: &Shared, client: &Client) -> Option<bool> {
     let is_ready = async || {
         client.set_recovery(&table(), Some(PERIOD)).await.ok().flatten().filter(|window| window.ready)
     };
     until(shared, "begin the archive", is_ready).await?;
     let created = async || {
         client.consume(membership(&table())).await.ok()?.close().await;
-        client.consumer(&table(), CONSUMER).await.ok()
+        let consumer = client.consumer(&table(), CONSUMER).await.ok()?;
+        Some(!consumer.later_shards.is_empty())
     };
-    let consumer = until(shared, "create the consumer", created).await?;
-    // The archive lacks a partition that was split before the archive began. A restore must report a gap for a consumer that
-    // has not finished that partition's shard. So the consumer finishes such shards now, while the table is empty.
-    if !consumer.later_shards.is_empty() {
-        let received = consume(shared, client, &table()).await?;
-        assert!(received.is_empty(), "nothing is written before the consumer is prepared");
-    }
-    Some(())
+    until(shared, "create the consumer", created).await
 }
 
 /// Restores the table as it is now. Returns the moment.
@@ -109,7 +103,15 @@ async fn restore(shared: &Shared, client: &Client, target: &TableName) -> Option
 }
 
 /// All records that the restored consumer gets. The faults are over, so no batch comes twice.
-async fn consume(shared: &Shared, client: &Client, table: &TableName) -> Option<Vec<Sighting>> {
+///
+/// The archive lacks a partition that was split before the archive began. A restore cannot know that this partition's shard was
+/// empty, and reports a gap. Only then may the consumer skip a gap, and it must still get every record.
+async fn consume(
+    shared: &Shared,
+    client: &Client,
+    table: &TableName,
+    was_split_early: bool,
+) -> Option<Vec<Sighting>> {
     let received = RefCell::new(Vec::new());
     let handler = |batch: Arc<ConsumedBatch>| {
         received.borrow_mut().extend(batch.records.iter().map(|record| sighting(&batch.shard_id, record)));
@@ -117,7 +119,9 @@ async fn consume(shared: &Shared, client: &Client, table: &TableName) -> Option<
     };
     let open = OpenConsumer { until_idle: true, ..membership(table) };
     let processed = async || {
-        let result = client.process(open.clone()).run(&handler).await;
+        let process = client.process(open.clone());
+        let process = if was_split_early { process.skip_gaps() } else { process };
+        let result = process.run(&handler).await;
         result.inspect_err(|error| tracing::debug!(%table, %error, "could not read a restored consumer")).ok()
     };
     until(shared, "read a restored consumer", processed).await?;
