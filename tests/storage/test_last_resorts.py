@@ -201,7 +201,7 @@ def test_recover_continues_with_one_of_three_nodes_that_all_refuse_their_logs(tm
 
 
 def interrupt_recovery(node):
-    """Kills a recovery that has confirmed its cut by beginning new segments, and has not yet given the partitions new logs."""
+    """Kills a recovery after it has confirmed its cut, and before it has given the partitions new logs."""
     segments = list(node.data.glob("log/*/*.segment"))
     old = [segment for segment in segments if segment.parent.name in ("plain", "stream")]
     following = node.data / f"log/plain/{max(int(segment.stem) for segment in old) + 1:016}.segment"

@@ -258,7 +258,9 @@ def test_a_kept_attribute_stays_in_both_halves_of_a_transfer(table):
     table.put("payee", balance=100)
     since = mark()
     changed = [item("payer", balance=90), item("payee", balance=110)]
-    table.node.db.transact_write_items(TransactItems=[{"Put": {"TableName": table.name, "Item": one}} for one in changed])
+    table.node.db.transact_write_items(
+        TransactItems=[{"Put": {"TableName": table.name, "Item": one}} for one in changed]
+    )
     ended = mark()
     table.update("payer", visits=1)
 
@@ -270,7 +272,9 @@ def test_keep_does_not_tear_a_transfer_to_a_new_item(table):
     table.put("payer", balance=100)
     since = mark()
     changed = [item("payer", balance=90, note=1), item("payee", balance=10)]
-    table.node.db.transact_write_items(TransactItems=[{"Put": {"TableName": table.name, "Item": one}} for one in changed])
+    table.node.db.transact_write_items(
+        TransactItems=[{"Put": {"TableName": table.name, "Item": one}} for one in changed]
+    )
     flags = ["--to", mark(), "--by-attribute", "--keep", "balance"]
     assert table.undo(since, *flags) == {"restored": 2}, "without a later change, the transfer is put back whole"
 
