@@ -33,22 +33,25 @@ async fn live(cast: &mut Cast, partitions: u32) -> Option<()> {
     let seed = cast.seed;
     let client = shared.client(seed);
     let arn = create(&shared, &client, partitions).await?;
-    let was_split_early = prepare(&shared, &client).await?;
+    prepare(&shared, &client).await?;
     let restoring = async {
         let mut restored = Vec::new();
         while cast.goes_on() && restored.len() < RESTORES_MAX {
             cast.pause(PACE_MS).await;
             let target = TableName::parse(&format!("inherited-{}", restored.len())).expect("a good name");
-            let time_ms = restore(&shared, &client, &target).await?;
-            restored.push((target, time_ms));
+            let ended = restore(&shared, &client, &target).await?;
+            restored.push((target, ended));
         }
         Some(restored)
     };
     let (restored, ()) = tokio::join!(restoring, write(&shared, seed));
     settle(&shared).await;
     let source = until(&shared, "read the stream", async || all_records(&client, &arn).await.ok()).await?;
-    for (target, time_ms) in restored? {
-        let received = consume(&shared, &client, &target, was_split_early).await?;
+    for (target, Ended { time_ms, lacks_a_shard }) in restored? {
+        // The archive lacks a partition that was split before the archive began, and so before the first write. A restore cannot
+        // know that this partition's shard was empty, and reports a gap. The consumer must still get every record.
+        let expects_gap = lacks_a_shard && has_empty_parent(&shared, &client, &arn, &source).await?;
+        let received = consume(&shared, &client, &target, expects_gap).await?;
         shared.history(|history| {
             history.inheritances.push(Inheritance { time_ms, received, source: source.clone() })
         });
@@ -66,22 +69,29 @@ fn membership(table: &TableName) -> OpenConsumer {
     }
 }
 
-/// Turns on point-in-time recovery and creates the consumer, before the first write. Returns whether a partition was split by then.
-async fn prepare(shared: &Shared, client: &Client) -> Option<bool> {
+/// Turns on point-in-time recovery and creates the consumer, before the first write.
+async fn prepare(shared: &Shared, client: &Client) -> Option<()> {
     let is_ready = async || {
         client.set_recovery(&table(), Some(PERIOD)).await.ok().flatten().filter(|window| window.ready)
     };
     until(shared, "begin the archive", is_ready).await?;
     let created = async || {
         client.consume(membership(&table())).await.ok()?.close().await;
-        let consumer = client.consumer(&table(), CONSUMER).await.ok()?;
-        Some(!consumer.later_shards.is_empty())
+        client.consumer(&table(), CONSUMER).await.ok().map(drop)
     };
     until(shared, "create the consumer", created).await
 }
 
-/// Restores the table as it is now. Returns the moment.
-async fn restore(shared: &Shared, client: &Client, target: &TableName) -> Option<u64> {
+/// What a restore has reported.
+struct Ended {
+    /// Its moment, ms since 1970.
+    time_ms: u64,
+    /// Whether it says that the archive lacks a shard of the consumer.
+    lacks_a_shard: bool,
+}
+
+/// Restores the table as it is now.
+async fn restore(shared: &Shared, client: &Client, target: &TableName) -> Option<Ended> {
     let request = MomentRestore {
         source_table_name: table().to_string(),
         target_table_name: target.to_string(),
@@ -99,18 +109,25 @@ async fn restore(shared: &Shared, client: &Client, target: &TableName) -> Option
         shared.note_violation("inherited", format!("a restore has not brought the consumer: {restore:?}"));
         return None;
     }
-    Some(restore.time_ms)
+    let lacks_a_shard =
+        restore.notes.iter().any(|note| note.contains("does not have the part of the stream"));
+    Some(Ended { time_ms: restore.time_ms, lacks_a_shard })
+}
+
+/// Whether the stream has a shard that was closed without any of the `records`.
+async fn has_empty_parent(shared: &Shared, client: &Client, arn: &str, records: &[Sighting]) -> Option<bool> {
+    let stream =
+        until(shared, "describe the stream", async || client.describe_stream(arn).await.ok()).await?;
+    let mut parents = stream.shards.iter().filter_map(|shard| shard.parent.as_ref());
+    Some(parents.any(|parent| records.iter().all(|record| record.shard != *parent)))
 }
 
 /// All records that the restored consumer gets. The faults are over, so no batch comes twice.
-///
-/// The archive lacks a partition that was split before the archive began. A restore cannot know that this partition's shard was
-/// empty, and reports a gap. Only then may the consumer skip a gap, and it must still get every record.
 async fn consume(
     shared: &Shared,
     client: &Client,
     table: &TableName,
-    was_split_early: bool,
+    expects_gap: bool,
 ) -> Option<Vec<Sighting>> {
     let received = RefCell::new(Vec::new());
     let handler = |batch: Arc<ConsumedBatch>| {
@@ -119,9 +136,9 @@ async fn consume(
     };
     let open = OpenConsumer { until_idle: true, ..membership(table) };
     let processed = async || {
-        let process = client.process(open.clone());
-        let process = if was_split_early { process.skip_gaps() } else { process };
-        let result = process.run(&handler).await;
+        let processor = client.process(open.clone());
+        let processor = if expects_gap { processor.skip_gaps() } else { processor };
+        let result = processor.run(&handler).await;
         result.inspect_err(|error| tracing::debug!(%table, %error, "could not read a restored consumer")).ok()
     };
     until(shared, "read a restored consumer", processed).await?;
