@@ -90,11 +90,14 @@ fn is_corrected_by_a_start(kind: usize, place: usize, places: usize) -> bool {
     let mut damaged = intact.clone();
     damaged[offset] ^= [0x01, 0x40, 0x03][place % 3];
     std::fs::write(file, &damaged).unwrap();
+    // The open store may merge its files, and delete this one.
+    let link = path.join("link");
+    std::fs::hard_link(file, &link).unwrap();
 
     let opened = open_one(Engine::Fjall, path).unwrap();
     assert_eq!(opened.quarantined, None, "{file:?} at {offset}");
     // A start does not read every byte, and leaves the rest to the repair.
-    let is_corrected = std::fs::read(file).unwrap() == intact;
+    let is_corrected = std::fs::read(link).unwrap() == intact;
     if is_corrected {
         assert_eq!([get(&*opened.items, "a"), get(&*opened.items, "b")], [text("x"), Some(large.into())]);
     }
