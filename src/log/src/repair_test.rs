@@ -120,7 +120,8 @@ fn a_log_opens_on_a_flipped_bit_in_any_frame_of_its_last_segment_and_is_mended()
 /// The files and offsets of all headers, of the newest checkpoint, and of a sealed segment's run table and trailer.
 fn places_that_a_start_reads(disk: &MemoryFiles) -> Vec<(PathBuf, u64)> {
     let files = segments(disk, "plain");
-    let (sealed, last) = (&files[0], files.last().unwrap());
+    let sealed = &files[0];
+    let last = files.last().unwrap();
     let trailer_at = small().segment_bytes - TRAILER_BYTES;
     let mut trailer = [0; TRAILER_BYTES as usize];
     disk.open(sealed).unwrap().read_at(trailer_at, &mut trailer).unwrap();
