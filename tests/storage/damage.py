@@ -183,6 +183,17 @@ def flip_bit(file, offset):
         os.pwrite(opened.fileno(), bytes([byte ^ 1]), offset)
 
 
+def lose_last_sector(file):
+    """Overwrites the last 4,096 bytes of a file with zeros."""
+    content = file.read_bytes()
+    file.write_bytes(content[:-PAGE_BYTES].ljust(len(content), b"\0"))
+
+
+def remove_parity(node):
+    """Leaves the item store of a stopped node as older releases do."""
+    shutil.rmtree(node.data / "items/fjall/parity")
+
+
 def item_file(node):
     """The largest file with items."""
     patterns = ["items/fjall/keyspaces/1/tables/*", "items/redb/db", "items/sled/db"]

@@ -12,7 +12,9 @@ from damage import (
     fill,
     flip_bit,
     item_file,
+    lose_last_sector,
     quarantined,
+    remove_parity,
     stop,
     stopped,
     store_flags,
@@ -123,10 +125,25 @@ def test_a_flipped_bit_that_each_start_meets_loses_nothing(tmp_path, places):
         written = fill(nodes, "orders")
         with stopped(*nodes):
             for node, offset_in in zip(nodes, places, strict=True):
+                remove_parity(node)
                 file = item_file(node)
                 flip_bit(file, offset_in(file.read_bytes()))
         assert not any(quarantined(node) for node in nodes)
         wait_until_well(nodes[0])
+        assert nodes[0].scan("orders", ConsistentRead=True) == written
+
+
+def test_a_lost_sector_that_each_start_meets_loses_nothing(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        written = fill(nodes, "orders")
+        with stopped(*nodes):
+            keyspaces = [node.data / "items/fjall/keyspaces/1" for node in nodes]
+            lose_last_sector(item_file(nodes[0]))
+            lose_last_sector(keyspaces[1] / "current")
+            lose_last_sector(next(keyspaces[2].glob("v*")))
+        assert not any(quarantined(node) for node in nodes)
+        wait_until_well(nodes[0])
+        nodes[0].run("cluster", "scrub")
         assert nodes[0].scan("orders", ConsistentRead=True) == written
 
 

@@ -9,6 +9,7 @@ pub(super) mod correction;
 mod files;
 pub(super) mod levels;
 pub(super) mod merger;
+mod parity;
 pub(super) mod reaper;
 pub(super) mod relocation;
 pub(super) mod writeback;
@@ -40,6 +41,7 @@ use super::{
 use self::{
     levels::{Levels, Published, Run},
     merger::{Merger, strategy},
+    parity::writer::ParityWriter,
     reaper::Reaper,
     writeback::Writeback,
 };
@@ -55,8 +57,9 @@ const BLOCK_BYTES: u32 = 4 * 1024;
 
 /// An open fjall.
 pub(super) struct Fjall {
-    /// These two stop first, as they use the others.
+    /// These three stop first, as they use the others.
     merger: Merger,
+    _parity: ParityWriter,
     _reaper: Reaper,
     _database: Database,
     path: PathBuf,
@@ -95,6 +98,7 @@ impl Fjall {
             let merger = Merger::start(keyspace.clone(), levels.clone(), writeback.clone(), free_bytes)?;
             Ok(Self {
                 merger,
+                _parity: ParityWriter::start(path, levels.clone())?,
                 _reaper: reaper,
                 _database: database,
                 path: path.to_owned(),
@@ -108,7 +112,6 @@ impl Fjall {
         match opened() {
             Ok(opened) => Ok(opened),
             Err(::fjall::Error::Locked) => Err(Error::Locked { path: path.to_path_buf() }),
-            Err(::fjall::Error::InvalidVersion(Some(_))) => Err(Error::Foreign { path: path.to_path_buf() }),
             Err(error) => Err(files::explain(path, failed("open")(error))),
         }
     }

@@ -47,7 +47,7 @@ pub struct Opened {
 /// Opens the items in the directory `path`, which is created if missing. The read cache takes about `cache_bytes`.
 /// Without an `engine`, that is the one that suits `encryption`.
 ///
-/// If damage keeps fjall from opening, single wrong bytes are corrected. A store that still does not open is quarantined,
+/// If damage keeps fjall from opening, lost sectors and wrong bytes are corrected. A store that still does not open is quarantined,
 /// with a warning, and an empty one opened in its place. A store that is in use by another process, or was written by
 /// another engine or version, is refused and left unchanged.
 pub fn open(

@@ -68,6 +68,13 @@ fn closed_fjall() -> (Subject, String) {
     (subject, large)
 }
 
+/// The same without parity records, as older releases leave a store.
+fn closed_fjall_without_parity() -> (Subject, String) {
+    let (subject, large) = closed_fjall();
+    std::fs::remove_dir_all(subject.directory.path().join("fjall/parity")).unwrap();
+    (subject, large)
+}
+
 /// The files without which fjall does not open.
 fn files_of_items(path: &Path) -> Vec<PathBuf> {
     let keyspace = path.join("fjall/keyspaces/1");
@@ -80,7 +87,7 @@ fn files_of_items(path: &Path) -> Vec<PathBuf> {
 
 /// Damages a byte of one of the [`files_of_items`] in a new store, and opens it. Returns whether the byte was corrected.
 fn is_corrected_by_a_start(kind: usize, place: usize, places: usize) -> bool {
-    let (subject, large) = closed_fjall();
+    let (subject, large) = closed_fjall_without_parity();
     let path = subject.directory.path();
     let file = &files_of_items(path)[kind];
     let intact = std::fs::read(file).unwrap();
@@ -124,7 +131,7 @@ fn a_wrong_byte_is_corrected_although_the_items_of_its_file_are_damaged_too() {
     // These lie in the trailer, in the table of contents, and in the metadata.
     for distance_from_end in [20, 45, 250] {
         for kind in [2, 3] {
-            let (subject, _) = closed_fjall();
+            let (subject, _) = closed_fjall_without_parity();
             let path = subject.directory.path();
             change_file(&files_of_items(path)[kind], |bytes| {
                 bytes[..64].fill(0);
@@ -141,16 +148,67 @@ fn a_wrong_byte_is_corrected_although_the_items_of_its_file_are_damaged_too() {
 }
 
 #[test]
-fn a_wrong_byte_in_the_name_of_the_format_is_corrected() {
-    let (subject, _) = closed_fjall();
+fn a_flipped_bit_in_the_version_is_corrected() {
+    let (subject, _) = closed_fjall_without_parity();
     let path = subject.directory.path();
-    change_file(&path.join("fjall/version"), |bytes| bytes[0] ^= 1);
-    assert_eq!(get(&*open_whole(Engine::Fjall, path), "a"), text("x"));
+    for bit in 0..32 {
+        change_file(&path.join("fjall/version"), |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        assert_eq!(get(&*open_whole(Engine::Fjall, path), "a"), text("x"), "bit {bit}");
+    }
 }
 
 #[test]
-fn two_wrong_bytes_in_a_list_are_not_corrected() {
+fn the_version_of_a_later_release_is_not_overwritten() {
     let (subject, _) = closed_fjall();
+    let path = subject.directory.path();
+    change_file(&path.join("fjall/version"), |bytes| bytes[3] += 1);
+    let aside = open_one(Engine::Fjall, path).unwrap().quarantined.unwrap();
+    assert_eq!(std::fs::read(aside.join("version")).unwrap(), b"FJL\x04");
+}
+
+#[test]
+fn a_lost_sector_at_the_end_of_every_file_is_restored() {
+    fn lose_sectors(path: &Path) {
+        if path.is_dir() {
+            std::fs::read_dir(path).unwrap().for_each(|entry| lose_sectors(&entry.unwrap().path()));
+        } else {
+            change_file(path, |bytes| bytes.iter_mut().rev().take(4096).for_each(|byte| *byte = 0));
+        }
+    }
+    let (subject, large) = closed_fjall();
+    let path = subject.directory.path();
+    lose_sectors(&path.join("fjall/keyspaces"));
+    lose_sectors(&path.join("fjall/version"));
+
+    let items = open_whole(Engine::Fjall, path);
+    assert_eq!([get(&*items, "a"), get(&*items, "b")], [text("x"), Some(large.into())]);
+}
+
+#[test]
+fn a_missing_list_is_not_replaced_by_an_older_one() {
+    let (subject, _) = closed_fjall();
+    let path = subject.directory.path();
+    change_file(&files_of_items(path)[0], |pointer| {
+        pointer[0] += 1;
+        pointer[8..24].fill(0x55);
+    });
+    assert!(open_one(Engine::Fjall, path).unwrap().quarantined.is_some());
+}
+
+#[test]
+fn the_parity_of_an_obsolete_file_is_deleted() {
+    let (subject, _) = closed_fjall();
+    let path = subject.directory.path();
+    let list_name = files_of_items(path)[1].file_name().unwrap().to_str().unwrap().to_owned();
+    let record = path.join(format!("fjall/parity/keyspaces.1.{list_name}"));
+    assert!(record.exists());
+    open_whole(Engine::Fjall, path).commit(batch(ONE, "2", &[("a", None)])).unwrap();
+    assert!(!record.exists());
+}
+
+#[test]
+fn two_wrong_bytes_in_a_list_are_not_corrected_without_parity() {
+    let (subject, _) = closed_fjall_without_parity();
     let path = subject.directory.path();
     let list = &files_of_items(path)[1];
     let mut damaged = std::fs::read(list).unwrap();

@@ -1,12 +1,14 @@
-//! Corrects single wrong bytes in the files of a store that does not open.
+//! Corrects the files of a store that does not open.
 //!
 //! fjall needs a few small parts of every file to open at all, such as the metadata and the top-level index. One flipped bit
-//! there would cost the node all its items. These parts have checksums of 128 bits. So every other value of every byte is tried,
-//! and a value that makes the checksum match is the original one.
+//! there would cost the node all its items.
+//!
+//! A lost sector is restored from the file's [parity](super::parity). Without parity, one wrong byte can still be corrected, because
+//! these parts have checksums of 128 bits. Every other value of every byte is tried, and a value that makes the checksum match is
+//! the original one.
 //!
 //! | the wrong byte is in                   | what confirms the correction                         |
 //! |----------------------------------------|------------------------------------------------------|
-//! | `version`                              | its constant first bytes                             |
 //! | `current`, which names the list        | the number and the checksum of a list                |
 //! | a block                                | the checksums in the block's header                  |
 //! | the table of contents, or the trailer  | the checksum in the trailer                          |
@@ -30,7 +32,10 @@ use lsm_tree::{
 };
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
-use super::files::{KEYSPACES, VERSION, children, parse_pointer};
+use super::{
+    files::{KEYSPACES, VERSION, check_file, children, parse_pointer},
+    parity::Record,
+};
 
 /// A file is read into memory whole. A larger one is left as it is.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -44,8 +49,12 @@ const TAIL_BYTES: usize = 8 * 1024;
 const CONTENTS_BYTES: usize = 1024;
 /// A search in a block takes about a second if it finds nothing. After this many, the damage is too heavy to search more blocks.
 const FAILED_SEARCHES_MAX: u32 = 16;
-/// The beginning of the file `version`.
-const VERSION_MAGIC: &[u8] = b"FJL";
+/// The content of the file `version`, in the stores of all releases.
+const KNOWN_VERSION: &[u8] = b"FJL\x03";
+/// The content that a later release may write. No single bit turns the known version into one of these.
+const LATER_VERSIONS: [&[u8]; 3] = [b"FJL\x04", b"FJL\x05", b"FJL\x06"];
+/// If `current` has a number that is up to this much above that of the newest list, the list is missing. Other numbers are garbage.
+const MISSING_LISTS_MAX: u64 = 1 << 20;
 /// The beginning of a file's trailer: a magic number, the format's version, and the kind of checksum.
 const TRAILER_MAGIC: &[u8] = b"SFA!\x01\x00";
 /// The rest of a trailer is the checksum (16 bytes), the offset (8) and the length (8) of the table of contents.
@@ -53,9 +62,9 @@ const TRAILER_BYTES: usize = TRAILER_MAGIC.len() + 32;
 
 /// Corrects what it can in the store at `path`, which must not be open. Returns whether it has changed a file.
 pub(crate) fn correct_store(path: &Path) -> bool {
-    tracing::info!(path = %path.display(), "the item store does not open; checking its files for wrong bytes");
-    let mut corrector = Corrector::default();
-    if let Err(error) = corrector.correct_beginning(&path.join(VERSION), VERSION_MAGIC) {
+    tracing::info!(path = %path.display(), "the item store does not open; checking its files");
+    let mut corrector = Corrector { store: path, failed_searches: 0, has_changed_files: false };
+    if let Err(error) = corrector.restore_version() {
         tracing::warn!(%error, path = %path.display(), "could not check the version of the item store");
     }
     for keyspace in children(&path.join(KEYSPACES)).unwrap_or_default() {
@@ -74,14 +83,24 @@ enum Kind {
     Blob,
 }
 
-#[derive(Default)]
-struct Corrector {
+struct Corrector<'a> {
+    store: &'a Path,
     failed_searches: u32,
     has_changed_files: bool,
 }
 
-impl Corrector {
+impl Corrector<'_> {
+    fn restore_version(&mut self) -> io::Result<()> {
+        let path = self.store.join(VERSION);
+        let found = read_unless_bad_sector(&path)?;
+        if found == KNOWN_VERSION || LATER_VERSIONS.contains(&&found[..]) {
+            return Ok(());
+        }
+        self.overwrite(&path, KNOWN_VERSION)
+    }
+
     fn correct_keyspace(&mut self, keyspace: &Path) -> io::Result<()> {
+        self.restore_pointer(keyspace)?;
         self.correct_pointer(keyspace)?;
         let Some((number, checksum)) = parse_pointer(&fs::read(keyspace.join(CURRENT_VERSION_FILE))?) else {
             return Ok(());
@@ -98,6 +117,41 @@ impl Corrector {
                     tracing::warn!(%error, file = %file.display(), "could not check a file of the item store");
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Makes `current` name the newest list, if that list has a parity record. A list gets a record only once `current` has named it.
+    fn restore_pointer(&mut self, keyspace: &Path) -> io::Result<()> {
+        let Some(newest) = children(keyspace)?.iter().filter_map(|file| list_number(file)).max() else {
+            return Ok(());
+        };
+        let list = keyspace.join(format!("v{newest}"));
+        let Some(record) = Record::load(self.store, &list) else { return Ok(()) };
+        self.restore_sectors(&list, &HashSet::from([record.checksum]))?;
+
+        let pointer = keyspace.join(CURRENT_VERSION_FILE);
+        let found = parse_pointer(&read_unless_bad_sector(&pointer)?);
+        // An older list would bring back old items.
+        let missing_lists = newest + 1..=newest + MISSING_LISTS_MAX;
+        let names_missing_list = found.is_some_and(|(number, _)| missing_lists.contains(&number));
+        if names_missing_list || found == Some((newest, record.checksum)) {
+            return Ok(());
+        }
+        // The last byte says that the checksum is an XXH3.
+        self.overwrite(&pointer, &[&newest.to_le_bytes()[..], &record.checksum.to_le_bytes(), &[0]].concat())
+    }
+
+    /// Restores the lost sectors of a file, if its parity record is of a file with one of the `checksums`.
+    fn restore_sectors(&mut self, path: &Path, checksums: &HashSet<u128>) -> io::Result<()> {
+        let record = Record::load(self.store, path).filter(|record| checksums.contains(&record.checksum));
+        let Some(record) = record else { return Ok(()) };
+        if check_file(path, record.checksum).is_ok() {
+            return Ok(());
+        }
+        for offset in record.restore(path)? {
+            self.has_changed_files = true;
+            tracing::warn!(file = %path.display(), offset, "restored a sector of the item store; check the disk");
         }
         Ok(())
     }
@@ -126,6 +180,7 @@ impl Corrector {
 
     /// Corrects a list, a table or a blob file. An intact file has one of the `checksums`.
     fn correct_file(&mut self, path: &Path, kind: Kind, checksums: &HashSet<u128>) -> io::Result<()> {
+        self.restore_sectors(path, checksums)?;
         if fs::metadata(path)?.len() > FILE_BYTES_MAX {
             return Ok(());
         }
@@ -175,6 +230,16 @@ impl Corrector {
         first_gap.unwrap_or(bytes.len())
     }
 
+    /// Replaces the content of a damaged file that is smaller than a sector.
+    fn overwrite(&mut self, path: &Path, content: &[u8]) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).truncate(true).open(path)?;
+        file.write_all_at(content, 0)?;
+        file.sync_all()?;
+        self.has_changed_files = true;
+        tracing::warn!(file = %path.display(), "restored a file of the item store; check the disk");
+        Ok(())
+    }
+
     /// A crash cannot tear a write of one byte.
     fn write_byte(&mut self, path: &Path, offset: usize, byte: u8) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(path)?;
@@ -183,6 +248,14 @@ impl Corrector {
         self.has_changed_files = true;
         tracing::warn!(file = %path.display(), offset, "corrected a wrong byte in the item store; check the disk");
         Ok(())
+    }
+}
+
+/// The content of a small file. A bad sector gives no bytes.
+fn read_unless_bad_sector(path: &Path) -> io::Result<Vec<u8>> {
+    match fs::read(path) {
+        Err(error) if watertable_platform::is_bad_sector(&error) => Ok(Vec::new()),
+        result => result,
     }
 }
 

@@ -43,6 +43,11 @@ pub(super) fn prepare(path: &Path, create: impl FnOnce(&Path) -> Result<(), Erro
         require(&path.join(KEYSPACES).join("0").join(CURRENT_VERSION_FILE))?;
         require(&keyspace.join(CURRENT_VERSION_FILE))?;
     }
+    // fjall would take a bad sector in this file for a failure of the whole disk.
+    let version = path.join(VERSION);
+    if version.exists() {
+        fs::read(&version).map_err(|error| unreadable(&version, error))?;
+    }
     check_lists(path)?;
     restore_empty_files(path).map_err(io("open"))
 }
