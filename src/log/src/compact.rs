@@ -31,6 +31,7 @@ use super::{
         FRAME_AT_BYTES, HEADER_BYTES, Header, RUN_BYTES, SealedFrames, SealedRun, Segment, TRAILER_BYTES,
         Trailer, encode_frames, lane_dir,
     },
+    structure::corrected_frames,
     writer::Writer,
 };
 
@@ -74,11 +75,15 @@ pub(super) fn saves_enough(shared: &Shared, capacity: u64, copy_bytes: u64) -> b
 impl Remains {
     /// Reads the lists of frames. `None`: the segment is gone, or is the last of its lane.
     pub(crate) fn find(shared: &Shared, sequence: u64) -> Result<Option<Self>, Error> {
-        Self::find_with(shared, sequence, Patches::default())
+        Self::find_with(shared, sequence, None)
     }
 
-    /// The same, with entries that take the place of unreadable ones.
-    pub(crate) fn find_with(shared: &Shared, sequence: u64, patches: Patches) -> Result<Option<Self>, Error> {
+    /// The same for a repair, with entries that take the place of unreadable ones. Only a repair goes on with a damaged list.
+    pub(crate) fn find_with(
+        shared: &Shared,
+        sequence: u64,
+        patches: Option<Patches>,
+    ) -> Result<Option<Self>, Error> {
         let mut found = Vec::new();
         for cell in shared.all_cells() {
             let locked = cell.lock();
@@ -93,13 +98,16 @@ impl Remains {
             if !Arc::ptr_eq(&run.segment, &segment) {
                 return Ok(None); // it is just being replaced
             }
+            let replacement = |patches: &Patches| {
+                patches.frames_of(group, &run).or_else(|| corrected_frames(&segment, sealed))
+            };
             let listed = segment.sealed_frames(group, sealed);
-            let mut frames = listed.or_else(|error| patches.frames_of(group, &run).ok_or(error))?;
+            let mut frames = listed.or_else(|error| patches.as_ref().and_then(replacement).ok_or(error))?;
             frames
                 .retain(|frame| frame.first <= run.last && frame.first + u64::from(frame.count) > run.first);
             runs.push((group, run, frames));
         }
-        Ok(Some(Self { segment, runs, patches }))
+        Ok(Some(Self { segment, runs, patches: patches.unwrap_or_default() }))
     }
 
     /// Where the segment's first frame begins.

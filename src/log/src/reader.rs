@@ -15,8 +15,10 @@ use super::{
     frame::{self, Kind},
     group::{Group, lock},
     handle::Shared,
+    repair::Damage,
     run::{FrameAt, Frames},
     segment::{SealedFrames, Segment},
+    structure::corrected_frames,
 };
 
 /// Most bytes read from disk at once, unless one frame is larger.
@@ -36,7 +38,13 @@ pub(super) struct FrameCache {
 type CachedList = ((u64, u64, u32), Arc<Vec<FrameAt>>);
 
 impl FrameCache {
-    fn get(&self, segment: &Segment, group: GroupId, at: &SealedFrames) -> Result<Arc<Vec<FrameAt>>, Error> {
+    fn get(
+        &self,
+        segment: &Segment,
+        group: GroupId,
+        at: &SealedFrames,
+        damage: &Damage,
+    ) -> Result<Arc<Vec<FrameAt>>, Error> {
         let key = (segment.sequence, segment.generation, at.offset);
         let mut lists = lock(&self.lists);
         if let Some(place) = lists.iter().position(|(cached, _)| *cached == key) {
@@ -46,7 +54,11 @@ impl FrameCache {
             return Ok(frames);
         }
         drop(lists);
-        let frames = Arc::new(segment.sealed_frames(group, at)?);
+        let listed = segment.sealed_frames(group, at).or_else(|error| {
+            damage.note(&error);
+            corrected_frames(segment, at).ok_or(error)
+        });
+        let frames = Arc::new(listed?);
         let mut lists = lock(&self.lists);
         lists.push_back((key, frames.clone()));
         let mut total: usize = lists.iter().map(|(_, frames)| frames.len()).sum();
@@ -150,7 +162,7 @@ impl Reading<'_> {
         let frames = match &stretch.frames {
             Frames::Open(frames) => frames.as_slice(),
             Frames::Sealed(sealed) => {
-                list = self.shared.cache.get(&stretch.segment, self.group, sealed)?;
+                list = self.shared.cache.get(&stretch.segment, self.group, sealed, &self.shared.damage)?;
                 pick(&list, self.next, stretch.end, self.left)
             }
         };

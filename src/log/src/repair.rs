@@ -27,6 +27,7 @@ use super::{
     handle::{Done, Log, Shared},
     run::{FrameAt, Frames, Run},
     segment::{HEADER_BYTES, Segment, sequence_of},
+    structure::corrected_frames,
 };
 
 /// What an inspection of a segment has found.
@@ -205,7 +206,7 @@ impl Log {
     /// Replaces a damaged segment by an intact copy. `patches` must have all its unreadable entries. Blocks while it copies. An
     /// error harms nothing. Only another [inspection](Self::inspect) tells that the damage is gone.
     pub fn mend(&self, sequence: u64, patches: Patches, done: Done) {
-        match Remains::find_with(&self.0.shared, sequence, patches) {
+        match Remains::find_with(&self.0.shared, sequence, Some(patches)) {
             Ok(Some(remains)) => self.replace_by_copy(remains, done),
             other => done(other.map(drop)),
         }
@@ -275,7 +276,10 @@ impl<'a> Inspector<'a> {
     fn check_run(&mut self, group: GroupId, run: &Run) {
         let listed = match &run.frames {
             Frames::Open(frames) => Ok(frames.clone()),
-            Frames::Sealed(sealed) => self.segment.sealed_frames(group, sealed),
+            Frames::Sealed(sealed) => self.segment.sealed_frames(group, sealed).or_else(|error| {
+                self.found.damage.get_or_insert(error.clone());
+                corrected_frames(self.segment, sealed).ok_or(error)
+            }),
         };
         let frames = match listed {
             Ok(frames) => frames,

@@ -117,15 +117,20 @@ fn a_log_opens_on_a_flipped_bit_in_any_frame_of_its_last_segment_and_is_mended()
     }
 }
 
+fn first_trailer(disk: &MemoryFiles) -> Trailer {
+    let file = disk.open(&segments(disk, "plain")[0]).unwrap();
+    let mut trailer = [0; TRAILER_BYTES as usize];
+    file.read_at(small().segment_bytes - TRAILER_BYTES, &mut trailer).unwrap();
+    Trailer::decode(&trailer, 1).unwrap()
+}
+
 /// The files and offsets of all headers, of the newest checkpoint, and of a sealed segment's run table and trailer.
 fn places_that_a_start_reads(disk: &MemoryFiles) -> Vec<(PathBuf, u64)> {
     let files = segments(disk, "plain");
     let sealed = &files[0];
     let last = files.last().unwrap();
     let trailer_at = small().segment_bytes - TRAILER_BYTES;
-    let mut trailer = [0; TRAILER_BYTES as usize];
-    disk.open(sealed).unwrap().read_at(trailer_at, &mut trailer).unwrap();
-    let runs_at = Trailer::decode(&trailer, 1).unwrap().runs_offset;
+    let runs_at = first_trailer(disk).runs_offset;
     let in_sealed =
         (0..HEADER_BYTES).chain(runs_at..runs_at + RUN_BYTES).chain(trailer_at..trailer_at + TRAILER_BYTES);
     let in_last = 0..HEADER_BYTES + HARD_BYTES;
@@ -152,6 +157,41 @@ fn a_log_opens_on_a_flipped_bit_in_a_header_an_index_or_the_checkpoint_and_is_me
         assert!(log.suspect_segments().is_empty(), "{file:?} at {offset}");
         assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "{file:?} at {offset}");
     }
+}
+
+#[test]
+fn a_flipped_bit_in_a_frame_list_is_mended_without_another_replica() {
+    let first = MemoryFiles::new();
+    filled(&first, small()).close();
+    let file = &segments(&first, "plain")[0];
+    let trailer = first_trailer(&first);
+    assert!(trailer.frames_end < trailer.runs_offset);
+    for offset in trailer.frames_end..trailer.runs_offset {
+        let disk = MemoryFiles::new();
+        let log = filled(&disk, small());
+        let before = log.read(G, 0, u64::MAX, usize::MAX).unwrap();
+        log.close();
+        disk.flip(file, offset).unwrap();
+
+        let log = opened(&disk);
+        assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "at {offset}");
+        assert_eq!(log.suspect_segments(), [1], "at {offset}");
+        assert_eq!(log.inspect(1).unreadable, [], "at {offset}");
+        ask(|done| log.mend(1, Patches::default(), done)).unwrap();
+        assert!(log.inspect(1).damage.is_none(), "at {offset}");
+        assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before, "at {offset}");
+    }
+}
+
+#[test]
+fn heavy_damage_in_a_frame_list_is_mended_with_the_entries_of_another_replica() {
+    let disk = MemoryFiles::new();
+    let log = filled(&disk, small());
+    let before = log.read(G, 0, u64::MAX, usize::MAX).unwrap();
+    damage_heavily(&disk, &segments(&disk, "plain")[0], first_trailer(&disk).runs_offset - 1);
+    assert_eq!(log.inspect(1).unreadable.len(), 1);
+    assert!(mend_all(&log));
+    assert_eq!(log.read(G, 0, u64::MAX, usize::MAX).unwrap(), before);
 }
 
 #[test]

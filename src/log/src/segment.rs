@@ -291,6 +291,17 @@ pub(super) fn encode_frames(into: &mut Vec<u8>, base: u64, seed: u32, frames: &[
     SealedFrames { offset, count: narrow(frames.len()), crc }
 }
 
+/// The frames in a run's frame list.
+pub(super) fn decode_frames(bytes: &[u8]) -> Vec<FrameAt> {
+    let frame = |bytes: &[u8]| FrameAt {
+        first: u64_at(bytes, 0),
+        offset: u32_at(bytes, 8),
+        length: u32_at(bytes, 12),
+        count: u32_at(bytes, 16),
+    };
+    bytes.chunks_exact(FRAME_AT_BYTES as usize).map(frame).collect()
+}
+
 /// The checkpoint's bytes.
 pub(super) fn encode_checkpoint<'a>(groups: impl Iterator<Item = (GroupId, &'a Hard)>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -481,13 +492,7 @@ impl Segment {
             let what = "the checksum of a list of frames does not match";
             return Err(self.corrupt(u64::from(sealed.offset), Some(group), what));
         }
-        let frame = |bytes: &[u8]| FrameAt {
-            first: u64_at(bytes, 0),
-            offset: u32_at(bytes, 8),
-            length: u32_at(bytes, 12),
-            count: u32_at(bytes, 16),
-        };
-        Ok(bytes.chunks_exact(FRAME_AT_BYTES as usize).map(frame).collect())
+        Ok(decode_frames(&bytes))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the run table or the checkpoint of a segment in spite of one wrong byte, so that the log can start.
+//! Reads the run table, a frame list or the checkpoint of a segment in spite of one wrong byte. No other replica is needed for that.
 //!
 //! The correction exists only in memory. The caller reports the segment as damaged, and the repair replaces the file.
 //!
@@ -13,9 +13,10 @@ use super::{
     correction::{correct_covered, correct_record},
     error::Error,
     group::Hard,
+    run::FrameAt,
     segment::{
-        FRAME_AT_BYTES, HEADER_BYTES, RUN_BYTES, SealedRun, Segment, TRAILER_BYTES, Trailer,
-        decode_checkpoint, encode_checkpoint,
+        FRAME_AT_BYTES, HEADER_BYTES, RUN_BYTES, SealedFrames, SealedRun, Segment, TRAILER_BYTES, Trailer,
+        decode_checkpoint, decode_frames, encode_checkpoint,
     },
 };
 
@@ -54,6 +55,26 @@ fn matches_its_frame_list(segment: &Segment, trailer: &Trailer, run: &SealedRun)
     let Ok(frames) = segment.sealed_frames(run.group, &run.frames) else { return false };
     let (Some(first), Some(last)) = (frames.first(), frames.last()) else { return false };
     first.first <= run.first && run.last < last.first + u64::from(last.count)
+}
+
+/// The frames in a list that does not match its checksum. `None`: the list cannot be read, or more than one byte is wrong.
+///
+/// The caller must verify each frame that it uses.
+pub(super) fn corrected_frames(segment: &Segment, sealed: &SealedFrames) -> Option<Vec<FrameAt>> {
+    let length = sealed.count as usize * FRAME_AT_BYTES as usize;
+    let mut bytes = segment.read(u64::from(sealed.offset), length).ok()?;
+    if !correct_covered(&mut bytes, segment.seed, sealed.crc) {
+        return None;
+    }
+    let frames = decode_frames(&bytes);
+    let end_of = |frame: &FrameAt| u64::from(frame.offset) + u64::from(frame.length);
+    let next_index = |frame: &FrameAt| frame.first.checked_add(u64::from(frame.count));
+    let are_consecutive = frames.array_windows().all(|[frame, next]| {
+        next_index(frame) == Some(next.first) && end_of(frame) <= u64::from(next.offset)
+    });
+    let last = frames.last()?;
+    let ends_before_the_list = next_index(last).is_some() && end_of(last) <= u64::from(sealed.offset);
+    (are_consecutive && ends_before_the_list).then_some(frames)
 }
 
 /// The groups in a checkpoint that does not match its checksum. `None`: more than one byte is wrong.
