@@ -1,5 +1,6 @@
 """A node that starts on files that a crash, a copy or a bad disk has left behind."""
 
+import json
 import os
 import struct
 
@@ -12,12 +13,15 @@ from damage import (
     put_all,
     quarantined,
     random_items,
+    remove_parity,
     stop,
+    stopped,
     store_flags,
     wait_for_witness,
+    wait_until_well,
 )
 from harness.nodes import until
-from harness.served import STREAM, Served, run
+from harness.served import STREAM, Served, cluster, run
 
 WRITTEN = random_items(20)
 
@@ -98,6 +102,7 @@ def test_flipped_bits_in_the_list_of_tables_bring_back_no_old_items(tmp_path, wr
     with node:
         put_all(node, "orders", newer)
         stop(node)
+    remove_parity(node)
     keyspace = node.data / "items/fjall/keyspaces/1"
     [version] = struct.unpack_from("<Q", (keyspace / "current").read_bytes())
     listing = keyspace / f"v{version}"
@@ -148,6 +153,37 @@ def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):
         assert node.scan("orders", ConsistentRead=True) == WRITTEN
     assert quarantined(node)
     assert f"tables/{file.name} is empty" in node.log()
+
+
+@pytest.mark.parametrize("name", ["generation.json", "unconfirmed.json"])
+def test_a_node_starts_on_a_damaged_note_of_its_own(tmp_path, name):
+    with cluster(tmp_path / "nodes") as nodes:
+        nodes[0].create(WRITTEN, TableName="orders")
+        node = nodes[-1]
+        file = node.data / name
+        # The other nodes keep running, and would refuse a generation that has gone back.
+        for _ in range(2):
+            with stopped(node):
+                file.write_text("x")
+            wait_until_well(node)
+            until("the file is written again", lambda: file.read_text() != "x")
+        assert f"{name} is damaged" in node.log()
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+
+
+def test_a_node_with_a_wrong_secret_names_its_file(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        node = nodes[-1]
+        stop(node)
+        file = node.data / "node.json"
+        identity = json.loads(file.read_text())
+        file.write_text(json.dumps(identity | {"secret": identity["secret"][::-1]}))
+        node.start()
+        until("the node names the file", lambda: "the secret in its node.json" in node.log())
+        node.kill()
+        node.again("--cluster-secret", identity["secret"])
+        node.restart()
+        wait_until_well(node)
 
 
 def killed_node(folder):

@@ -70,6 +70,8 @@ use crate::threads::GroupThreads;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval, in pings, at which a node that was never reached is looked for at other addresses.
 const SEARCH_PINGS: u32 = 10;
+/// How often a lasting refusal by another node is logged.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node, as it introduces itself to the others.
 #[derive(Clone, Debug)]
@@ -222,8 +224,8 @@ struct PeerState {
     calls: Calls,
     /// The same for the link, which is preferred.
     linked_calls: Calls,
-    /// Why it last refused this node. Kept to log each reason once, not at every attempt.
-    refusal: Option<String>,
+    /// Why it last refused this node, and when that was logged. Kept so that not every attempt is logged.
+    refusal: Option<(String, Instant)>,
 }
 
 impl PeerState {
@@ -635,17 +637,24 @@ async fn run_call_stream(peer: &Peer, mut client: NodeClient) {
 
 /// Handles the refusal of a connection by another node.
 fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) {
-    match status.code() {
-        Code::NotFound => drop(shared.expelled.send_replace(Some(status.message().to_owned()))),
-        code if matches!(code, Code::FailedPrecondition | Code::PermissionDenied) || is_of_tls(status) => {
-            let reason = status.message();
-            let before = lock(&peer.state).refusal.replace(reason.to_owned());
-            if before.as_deref() != Some(reason) {
-                tracing::warn!(node = peer.node.0, address, reason, "connection refused");
-            }
-        }
-        _ => {}
+    let reason = status.message();
+    let advice = match status.code() {
+        Code::NotFound => return drop(shared.expelled.send_replace(Some(reason.to_owned()))),
+        Code::FailedPrecondition => None,
+        code if code == Code::PermissionDenied || is_of_tls(status) => Some(
+            "The two nodes differ in --tls, or in the cluster's secret. If all nodes refuse this one, check its \
+             --cluster-secret, and the secret in its node.json",
+        ),
+        _ => return,
+    };
+    let mut state = lock(&peer.state);
+    let is_known = |(logged, at): &(String, Instant)| logged == reason && at.elapsed() < REFUSAL_LOG_INTERVAL;
+    if state.refusal.as_ref().is_some_and(is_known) {
+        return;
     }
+    state.refusal = Some((reason.to_owned(), Instant::now()));
+    drop(state);
+    tracing::warn!(node = peer.node.0, address, reason, advice, "connection refused");
 }
 
 fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {

@@ -204,6 +204,11 @@ impl PendingProposal {
     }
 }
 
+/// openraft puts its operation and a type's name before an error of the log or the state machine. Neither helps an operator.
+fn without_preamble(fatal: &str) -> &str {
+    fatal.split_once("::Error: ").map_or(fatal, |(_, cause)| cause)
+}
+
 fn propose_error(reason: ForwardReason) -> ProposeError {
     match reason {
         ForwardReason::LeaseExpired => ProposeError::LeaseExpired,
@@ -255,7 +260,7 @@ impl Group {
         let (log, durable) = (config.log_store.reader(), config.log_store.durable());
         let machine = Adapter { machine: config.machine, durable: (!is_catalog).then(|| durable.clone()) };
         let raft = Raft::new(node, raft_config, network, config.log_store, machine).await;
-        let raft = raft.map_err(io::Error::other)?;
+        let raft = raft.map_err(|fatal| io::Error::other(without_preamble(&fatal.to_string())))?;
         backlogs.watch(raft.data_metrics());
         let lease_ms = millis(options.election_max.saturating_sub(options.heartbeat));
         Ok(Self {
@@ -502,7 +507,7 @@ impl Group {
             Fatal::Stopped => {
                 Some(format!("the state machine of group {} has failed: the log has the cause", self.id))
             }
-            fatal => Some(fatal.to_string()),
+            fatal => Some(without_preamble(&fatal.to_string()).to_owned()),
         }
     }
 

@@ -94,6 +94,11 @@ pub fn read<T: DeserializeOwned>(files: &dyn Files, path: &Path) -> io::Result<O
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display())))
 }
 
+/// Whether an error of [`read`] means that the content of the file is lost, so that another try would not help.
+pub fn is_damaged_file(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData || watertable_platform::is_bad_sector(error)
+}
+
 /// Writes a value as JSON, as [`write_bytes`] does.
 pub fn write(files: &dyn Files, data: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     write_bytes(files, data, name, &serde_json::to_vec_pretty(value)?)

@@ -7,7 +7,7 @@
 
 use std::{io, path::Path, time::Duration};
 
-use watertable_runtime::{Environment, read_json, write_json};
+use watertable_runtime::{Environment, is_damaged_file, read_json, write_json};
 
 use super::Node;
 
@@ -16,8 +16,17 @@ const FILE: &str = "generation.json";
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The generation of a data directory; 0 if it has none yet.
+///
+/// A damaged file is no sign of an old copy. The node then continues from the seconds since 1970. That number is above the lost one,
+/// because a generation grows by less than one a second.
 pub(super) fn load(environment: &Environment, data: &Path) -> io::Result<u64> {
-    Ok(read_json(&*environment.files, &data.join(FILE))?.unwrap_or(0))
+    match read_json(&*environment.files, &data.join(FILE)) {
+        Err(error) if is_damaged_file(&error) => {
+            tracing::warn!(%error, "generation.json is damaged, and will be written again; check the disk");
+            Ok((environment.clock)() / 1000)
+        }
+        read => Ok(read?.unwrap_or(0)),
+    }
 }
 
 /// Increments the generation until the node stops. Each value is sent only once it is durable.

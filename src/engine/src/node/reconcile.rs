@@ -303,7 +303,9 @@ impl Reconciler {
 }
 
 fn does_not_start(group: GroupId, error: &io::Error) -> String {
-    format!("replica {group} does not start: {error}")
+    format!(
+        "replica {group} does not start: {error}. Check the disk. If files are damaged, see \"Corruption\" in docs/recovery.md"
+    )
 }
 
 /// Waits until one of these replicas has applied its seal.

@@ -218,7 +218,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let stored_identity = secrets.save_before_start(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
-    let unconfirmed = Unconfirmed::load(&environment, &data);
+    let unconfirmed = Unconfirmed::load_or_reset(&environment, &data);
     let unconfirmed = unconfirmed.map_err(io_error("the data directory cannot be read"))?;
     let (reporter, reports) = Reporter::new();
     let shared = Shared {

@@ -17,7 +17,7 @@ use std::{
 };
 
 use watertable_core::{model::id::GroupId, tree::CollectTree};
-use watertable_runtime::{Environment, read_json, write_json};
+use watertable_runtime::{Environment, is_damaged_file, read_json, write_json};
 
 use super::Node;
 
@@ -33,6 +33,18 @@ impl Unconfirmed {
     pub(crate) fn load(environment: &Environment, data: &Path) -> io::Result<Self> {
         let stored = read_json(&*environment.files, &data.join(FILE))?;
         Ok(Self(Mutex::new(stored.unwrap_or_default())))
+    }
+
+    /// The same for a start. Only a recovery needs the content, so a damaged file is emptied.
+    pub(crate) fn load_or_reset(environment: &Environment, data: &Path) -> io::Result<Self> {
+        match Self::load(environment, data) {
+            Err(error) if is_damaged_file(&error) => {
+                tracing::warn!(%error, "unconfirmed.json is damaged, and is written again; check the disk");
+                write_json(&*environment.files, data, FILE, &CommitIndexes::new())?;
+                Ok(Self(Mutex::default()))
+            }
+            loaded => loaded,
+        }
     }
 
     /// The index after which a recovery forks a log, given the last entry that the replica has applied and the last that it has.
