@@ -181,6 +181,30 @@ def test_a_table_that_is_created_in_a_misdated_span_counts_from_its_first_change
     get = ["item", "get", table.name, json.dumps({"id": "a"}), "--at"]
     assert json.loads(node.run(*get, deployed, "--output", "json"))["n"] == 5
     assert "a clock was ahead" in node.run(*get, too_early, code=2)
-    assert "would empty it" in node.run("undo", table.name, "--from", too_early, "--yes", code=2)
+    refusal = node.run("undo", table.name, "--from", too_early, "--yes", code=2)
+    assert "a clock was ahead" in refusal
+    assert "could empty it" in refusal
+    assert table.undo(deployed, "--yes") == {"restored": 1}
+    assert table.numbers() == {"a": 5}
+
+    # The creation time has passed for this clock, so only the table's changes show that it is wrong.
+    node.restart_with_clock(2 * AHEAD_SECONDS)
+    assert "a clock was ahead" in node.run("undo", table.name, "--from", too_early, "--yes", code=2)
+
+
+def test_a_stream_that_began_later_than_its_misdated_table_counts_from_its_beginning(node):
+    node.restart_with_clock(AHEAD_SECONDS)
+    Table(node)
+    node.restart_with_clock(0)
+    table = Table(node)
+    node.run("stream", "disable", table.name)
+    table.put("a", n=5)
+    too_early = mark()
+    node.run("stream", "enable", table.name)
+    deployed = deploy(table)
+
+    get = ["item", "get", table.name, json.dumps({"id": "a"}), "--at"]
+    assert json.loads(node.run(*get, deployed, "--output", "json"))["n"] == 5
+    assert "has all changes only from" in node.run("undo", table.name, "--from", too_early, "--yes", code=2)
     assert table.undo(deployed, "--yes") == {"restored": 1}
     assert table.numbers() == {"a": 5}

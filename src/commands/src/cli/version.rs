@@ -1,7 +1,10 @@
 //! `item get --at`: an earlier version of an item, from its table's stream.
 
 use watertable_client::{Client, EventName, ReadOptions, Record, RecordSelection, Search};
-use watertable_core::model::{Item, TableName, codec};
+use watertable_core::{
+    model::{Item, TableName, codec},
+    stream::CLOCK_OFFSET_MS_MAX,
+};
 use watertable_wire::rpc::item;
 
 use super::{Error, Output, ticker::Ticker, time};
@@ -47,8 +50,14 @@ pub(super) async fn at(
         )));
     }
     let created_ms = client.describe_table(table).await?.created_ms;
-    if at_ms < created_ms && !has_change_until(output, client, &stream_arn, at_ms).await? {
-        if created_ms > time::now_ms() {
+    // A stream that began later than its table, or is trimmed, has passed the check above. So the table existed at that time.
+    let may_precede_table = complete_from_ms == 0 && at_ms < created_ms;
+    if may_precede_table && !has_change_until(output, client, &stream_arn, at_ms).await? {
+        // The clocks of two nodes may differ a little.
+        let surely_earlier_ms = created_ms.saturating_sub(CLOCK_OFFSET_MS_MAX);
+        if created_ms > time::now_ms()
+            || has_change_until(output, client, &stream_arn, surely_earlier_ms).await?
+        {
             return Err(unknown(
                 "has no change from before that time, and a clock was ahead when the table was created",
             ));

@@ -195,7 +195,21 @@ async fn locate(search: &StreamSearch, selection: &Selection, hash: Option<u64>)
             &format!("has all changes only from {since}Z on: earlier ones are trimmed, or were not recorded"),
         ));
     }
-    if selects_all && from_ms < created_ms && !has_change_before(search, from_ms).await? {
+    // A stream that began later than its table, or is trimmed, has passed the check above. So the table existed at that time.
+    let may_precede_table = extent.complete_from_ms == 0 && from_ms < created_ms;
+    if selects_all && may_precede_table && !has_change_before(search, from_ms).await? {
+        // The clocks of two nodes may differ a little.
+        let surely_earlier_ms = created_ms.saturating_sub(CLOCK_OFFSET_MS_MAX);
+        let is_misdated =
+            search.now_ms() < surely_earlier_ms || has_change_before(search, surely_earlier_ms).await?;
+        if is_misdated {
+            return Err(refusal(
+                search,
+                "has no change from before that time, and a clock was ahead when the table was created. So the table may be \
+                 younger than that time, and the undo could empty it. An undo of selected changes, as with --key or --filter, \
+                 is possible",
+            ));
+        }
         let created = label_of(created_ms);
         return Err(refusal(
             search,

@@ -160,6 +160,10 @@ impl StreamSearch {
         self.resolved.table()
     }
 
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.node.now_ms()
+    }
+
     pub(crate) fn stream(&self) -> Result<&Stream, Error> {
         self.resolved.stream()
     }
