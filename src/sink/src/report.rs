@@ -8,7 +8,7 @@ use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use tokio::{
     sync::{Mutex, watch},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use watertable_client::Client;
 use watertable_core::model::TableName;
@@ -72,8 +72,15 @@ impl<'a> Reporter<'a> {
 
     /// Reports for ever.
     pub(crate) async fn run(&self) -> std::convert::Infallible {
+        let mut status = self.status.subscribe();
+        // A sink that waits has left its consumers. Without a report, it would seem not to run. So both turns are reported at once.
+        let mut awaited = Phase::Waiting;
         loop {
-            sleep(INTERVAL).await;
+            let has_turned =
+                timeout(INTERVAL, status.wait_for(|status| status.phase == awaited)).await.is_ok();
+            if has_turned {
+                awaited = if awaited == Phase::Waiting { Phase::Following } else { Phase::Waiting };
+            }
             self.report(None).await;
         }
     }
