@@ -143,7 +143,11 @@ impl From<tokio_postgres::Error> for Error {
             (None, Some(source)) => source.is::<std::io::Error>() && !is_of_tls(&error),
             (None, None) => true,
         };
-        let text = format!("PostgreSQL: {}", cause(&error));
+        let mut text = format!("PostgreSQL: {}", cause(&error));
+        // The server does not say what it has in common with this client.
+        if is_of_tls(&error) && text.contains("HandshakeFailure") {
+            text += ". The server needs TLS 1.2 or 1.3, and a key that is RSA, Ed25519, P-256 or P-384";
+        }
         if passes { Self::Unavailable(text) } else { Self::Stopped(text) }
     }
 }
