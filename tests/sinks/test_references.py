@@ -1,6 +1,7 @@
 """Mirrors in PostgreSQL that refer to each other, and that have the user's own indexes."""
 
 import contextlib
+import json
 
 import pytest
 from accidents import blocked_inserts, empty, refusing_all
@@ -9,18 +10,40 @@ from harness.nodes import until
 from harness.served import new_name
 
 CASCADE = "ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED"
+# The sink can check a foreign key before a commit. It cannot check a trigger.
+KINDS_OF_REFERENCES = pytest.mark.parametrize("by_trigger", [False, True], ids=["foreign key", "trigger"])
 
 
 class Shop:
     """Two mirrors of one sink. Orders refer to customers, and the sink writes the customers first."""
 
-    def __init__(self, node, postgres):
+    def __init__(self, node, postgres, by_trigger=False):
         self.node, self.postgres = node, postgres
         self.customers = Table(node, {"id": "ann"}, {"id": "bob"}, name=f"a{new_name()}")
         self.orders = Table(node, {"id": "first", "customer": "ann"}, name=f"b{new_name()}")
         self.words = [self.customers, self.orders, "--to", postgres.url, "--column", f"{self.orders}.customer:text"]
         self.sink()
-        postgres.sql(f"ALTER TABLE {self.orders} ADD FOREIGN KEY (customer) REFERENCES {self.customers} {CASCADE}")
+        if by_trigger:
+            self.add_trigger()
+        else:
+            postgres.sql(f"ALTER TABLE {self.orders} ADD FOREIGN KEY (customer) REFERENCES {self.customers} {CASCADE}")
+
+    def add_trigger(self):
+        """Has each commit check that the written orders have customers."""
+        self.postgres.sql(
+            f"CREATE FUNCTION check_{self.orders}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
+            f"IF NEW.customer NOT IN (SELECT id FROM {self.customers}) THEN RAISE 'no such customer'; END IF; "
+            "RETURN NULL; END $$"
+        )
+        self.postgres.sql(
+            f"CREATE CONSTRAINT TRIGGER has_customer AFTER INSERT OR UPDATE ON {self.orders} "
+            f"DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION check_{self.orders}()"
+        )
+
+    def errors(self):
+        """The error that the failure table has for each order."""
+        failures = self.node.db.scan(TableName=f"{self.orders}-failures", ConsistentRead=True)["Items"]
+        return {json.loads(failure["Key"]["S"])["id"]: failure["Error"]["S"] for failure in failures}
 
     def sink(self, *flags, code=0):
         return self.node.run("sink", *self.words, "--until-idle", *flags, code=code)
@@ -60,8 +83,9 @@ def test_a_deletion_does_not_cascade_along_a_reference_that_has_changed(node, po
     assert shop.has_note()
 
 
-def test_a_retry_that_violates_a_reference_does_not_stop_the_sink(node, postgres):
-    shop = Shop(node, postgres)
+@KINDS_OF_REFERENCES
+def test_a_retry_that_violates_a_reference_does_not_stop_the_sink(node, postgres, by_trigger):
+    shop = Shop(node, postgres, by_trigger)
     on_failure = shop.orders.on_failure
     with refusing_all(postgres, shop.orders):
         shop.orders.put({"id": "orphan", "customer": "nobody"})
@@ -106,8 +130,11 @@ def test_an_order_waits_only_as_long_as_its_customer_is_refused(node, postgres, 
     until("the mirrors are right", shop.is_mirrored)
 
 
-def test_an_orphan_in_the_failure_table_does_not_keep_a_needed_customer_from_being_retried(node, postgres, start):
-    shop = Shop(node, postgres)
+@KINDS_OF_REFERENCES
+def test_an_orphan_in_the_failure_table_does_not_keep_a_needed_customer_from_being_retried(
+    node, postgres, start, by_trigger
+):
+    shop = Shop(node, postgres, by_trigger)
     on_failure = shop.orders.on_failure
     with refusing_all(postgres, shop.customers), refusing_all(postgres, shop.orders):
         shop.customers.put({"id": "cy"})
@@ -121,6 +148,50 @@ def test_an_orphan_in_the_failure_table_does_not_keep_a_needed_customer_from_bei
     assert shop.orders.failed_ids() == ["orphan"]
     shop.orders.delete(id="orphan")
     until("the mirrors are right", shop.is_mirrored)
+
+
+def test_bad_rows_in_the_failure_table_do_not_keep_a_needed_row_of_their_table_from_being_retried(
+    node, postgres, start
+):
+    shop = Shop(node, postgres)
+    orders = shop.orders
+    shop.words += ["--column", f"{orders}.follows:text", "--column", f"{orders}.code:text", *orders.on_failure]
+    shop.sink("--copy-again")
+    postgres.sql(f"ALTER TABLE {orders} ADD FOREIGN KEY (follows) REFERENCES {orders} DEFERRABLE INITIALLY DEFERRED")
+    postgres.sql(f"ALTER TABLE {orders} ADD UNIQUE (code) DEFERRABLE INITIALLY DEFERRED")
+    orders.put({"id": "original", "code": "x"})
+    shop.sink()
+    with refusing_all(postgres, orders):
+        orders.put({"id": "orphan", "customer": "nobody"}, {"id": "follower", "follows": "orphan"})
+        orders.put({"id": "duplicate", "code": "x"}, {"id": "needed", "customer": "cy"})
+        shop.sink()
+    # The needed order links two changes that are still in the stream.
+    shop.customers.put({"id": "cy"})
+    orders.put({"id": "last", "follows": "needed"})
+
+    start([node], *shop.words).reaches("FOLLOWING")
+    assert {item["id"] for item in postgres.items(orders)} == {"first", "original", "needed", "last"}
+    until("the needed order has left the failure table", lambda: "needed" not in shop.errors())
+    errors = shop.errors()
+    assert errors.keys() == {"orphan", "follower", "duplicate"}
+    assert f"(customer) is not in table {shop.customers}" in errors["orphan"]
+    assert f"(follows) is not in table {orders}" in errors["follower"]
+    assert "another row has the same (code)" in errors["duplicate"]
+
+
+def test_a_sink_that_waits_for_a_moment_is_reported_as_blocked(node, postgres, start):
+    shop = Shop(node, postgres, by_trigger=True)
+    with refusing_all(postgres, shop.orders):
+        shop.orders.put({"id": "orphan", "customer": "nobody"})
+        shop.sink(*shop.orders.on_failure)
+    start([node], *shop.words, *shop.orders.on_failure)
+
+    def problem():
+        sinks = json.loads(node.attempt("cluster", "status", "--output", "json").stdout)["sinks"]
+        return next(sink["problem"] for sink in sinks if sink["table"] == shop.orders.name)
+
+    assert "no such customer" in until("the status shows a failed retry", problem)
+    until("the status shows that the sink has gone on", lambda: problem() is None)
 
 
 def test_a_needed_customer_is_found_among_many_failures(node, postgres, start):
@@ -152,8 +223,9 @@ def test_a_violation_by_other_items_does_not_end_the_retries(node, postgres, sta
     until("the mirrors are right", shop.is_mirrored)
 
 
-def test_a_running_sink_ends_a_requested_retry_that_violates_a_reference(node, postgres, start):
-    shop = Shop(node, postgres)
+@KINDS_OF_REFERENCES
+def test_a_running_sink_ends_a_requested_retry_that_violates_a_reference(node, postgres, start, by_trigger):
+    shop = Shop(node, postgres, by_trigger)
     on_failure = shop.orders.on_failure
     with refusing_all(postgres, shop.orders):
         shop.orders.put({"id": "orphan", "customer": "nobody"})
@@ -163,7 +235,7 @@ def test_a_running_sink_ends_a_requested_retry_that_violates_a_reference(node, p
     retry = ["sink", "retry", shop.customers, shop.orders, "--to", postgres.url, *on_failure]
     said = node.run(*retry, code=1)
     # The command may become the active process while the sink waits after its own try.
-    assert "still refuses 1 item" in said or "violates foreign key" in said
+    assert "still refuses 1 item" in said or (by_trigger and "no such customer" in said)
     shop.customers.put({"id": "nobody"})
     until("the mirrors are right", shop.is_mirrored)
 

@@ -108,6 +108,16 @@ pub(crate) trait Destination {
         self.write(table, progress, changes).await
     }
 
+    /// Those of these changes that would violate a deferred constraint if all were written, each with its table. Changes nothing.
+    /// Both slices have one element for each table.
+    async fn find_violations<'a>(
+        &self,
+        _progress: &[Progress],
+        _changes: &'a [Vec<Change>],
+    ) -> Result<Vec<(usize, Refusal<'a>)>, Error> {
+        Ok(Vec::new())
+    }
+
     /// Those of these keys that a mirror has.
     async fn existing(&self, _table: usize, _keys: &[Key]) -> Result<Vec<Key>, Error> {
         Ok(Vec::new())

@@ -66,6 +66,8 @@ pub(crate) struct Failure {
     pub event_id: u128,
     /// The number of the sink's copy. Version 0.4 has not stored it.
     pub copy: Option<u32>,
+    /// The destination's error.
+    pub cause: String,
     /// The refused item or message, in JSON.
     pub record: String,
 }
@@ -99,6 +101,15 @@ impl Failures<'_> {
             number += 1;
         }
         Ok(())
+    }
+
+    /// Gives a stored failure another error. A sink's access key need not allow `UpdateItem`.
+    pub(crate) async fn replace_cause(self, id: &str, cause: &str) -> Result<(), client::Error> {
+        let Some(mut item) = self.client.get_item(self.failure_table, &self.key(id), true).await? else {
+            return Ok(());
+        };
+        item.insert(name("Error"), AttributeValue::S(cause.to_owned()));
+        self.client.put_item(self.failure_table, &item, WriteOptions::default()).await.map(drop)
     }
 
     /// Reads the oldest failures after an id, until they have `bytes_max` bytes or are `count_max`. Also returns whether more follow.
@@ -146,7 +157,8 @@ impl Failures<'_> {
         let event_id = u128::from_str_radix(id.split(['-', '#']).nth(2)?, 16).ok()?;
         let key = Key::parse(&self.progress.table.key, &text("Key")?)?;
         let copy = text("Copy").and_then(|copy| copy.parse().ok());
-        Some(Failure { ids: vec![id], key, event_id, copy, record: text("Record")? })
+        let cause = text("Error").unwrap_or_default();
+        Some(Failure { ids: vec![id], key, event_id, copy, cause, record: text("Record")? })
     }
 
     /// How many different items have failures.

@@ -98,6 +98,8 @@ pub(crate) struct Page {
     changes: BTreeMap<Key, Vec<Change>>,
     /// The ids of the failures of each key that has not been refused again.
     resolved: BTreeMap<Key, Vec<String>>,
+    /// The error that the newest failure of each key has.
+    causes: BTreeMap<Key, String>,
     /// Where the next page begins, if there is one.
     next: Option<String>,
     /// See [`Pass::may_satisfy_constraint`].
@@ -119,12 +121,20 @@ impl Page {
         self.resolved.remove(key);
     }
 
+    /// The retry of an item was refused with this error. Returns the ids of the item's failures, unless they have that error already.
+    pub(crate) fn on_refused_again(&mut self, key: &Key, cause: &str) -> Vec<String> {
+        let ids = self.resolved.remove(key).unwrap_or_default();
+        let is_known = self.causes.get(key).is_some_and(|known| known == cause);
+        if is_known { Vec::new() } else { ids }
+    }
+
     pub(crate) fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes).into_values().flatten().collect()
     }
 
     fn add(&mut self, failure: &Failure) {
         self.resolved.entry(failure.key.clone()).or_default().extend(failure.ids.iter().cloned());
+        self.causes.insert(failure.key.clone(), failure.cause.clone());
     }
 }
 
@@ -143,8 +153,8 @@ impl Passes {
 
     /// Begins passes after a commit has violated a deferred constraint, because a failure may be the missing row.
     ///
-    /// Another failure may violate a constraint itself, and PostgreSQL does not say which. So the calls take turns: first the
-    /// failures of all tables together, and then each page of each table alone.
+    /// The missing row may be on a later page. And another failure may violate a constraint that the sink cannot check beforehand,
+    /// such as a trigger. So the calls take turns: first the failures of all tables together, and then each page of each table alone.
     pub(crate) fn begin_for_constraint(&mut self, tables: usize) {
         if let Some(PageStart { table, after }) = self.next_single_page.take() {
             self.pending.retain(|_, pass| pass.is_requested);

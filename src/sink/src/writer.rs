@@ -30,6 +30,8 @@ const WRITE_BYTES: usize = 2 << 20;
 /// The most refused changes that may wait for a later change, and their bytes.
 const HELD_MAX: usize = 5000;
 const HELD_BYTES_MAX: usize = 16 << 20;
+/// A retried row that is left out may be the parent of other retried rows. Their search is repeated at most this often.
+const VIOLATION_ROUNDS_MAX: usize = 32;
 /// How often a step without changes is committed, until the tables have been [quiet](QUIET).
 const BUSY_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -375,18 +377,56 @@ impl<'a> Writer<'a> {
     }
 
     async fn retry_failures(&mut self) -> Result<(), Error> {
-        for table in 0..self.progress.len() {
-            let changes = self.retries[table].as_mut().map(Page::take_changes).unwrap_or_default();
-            for part in parts(&changes) {
+        let pages = self.retries.iter_mut();
+        let mut all: Vec<Vec<Change>> =
+            pages.map(|page| page.as_mut().map(Page::take_changes).unwrap_or_default()).collect();
+        self.leave_out_violations(&mut all).await?;
+        for (table, changes) in all.iter().enumerate() {
+            for part in parts(changes) {
                 let written = self.destination.rewrite(table, &self.progress[table], part).await?;
                 self.on_written(table, part, &written);
                 if self.is_mirror() && written.refusals.len() < part.len() {
                     self.progress[table].retry_count += 1;
                 }
                 for refusal in written.refusals {
-                    self.retries[table].iter_mut().for_each(|page| page.on_refused(&refusal.change.key));
+                    self.keep_failure(table, &refusal.into()).await?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Takes the changes out of a retry that would make its commit fail. `changes` has one element for each table.
+    async fn leave_out_violations(&mut self, changes: &mut [Vec<Change>]) -> Result<(), Error> {
+        for _ in 0..VIOLATION_ROUNDS_MAX {
+            let violations = self.destination.find_violations(&self.progress, changes).await?;
+            if violations.is_empty() {
+                break;
+            }
+            let mut left_out = vec![HashSet::new(); changes.len()];
+            for (table, refusal) in violations {
+                left_out[table].insert(refusal.change.key.clone());
+                self.keep_failure(table, &refusal.into()).await?;
+            }
+            for (changes, left_out) in changes.iter_mut().zip(left_out) {
+                changes.retain(|change| !left_out.contains(&change.key));
+            }
+        }
+        Ok(())
+    }
+
+    /// A retried item is refused again. Its failures stay in the failure table, and those of a mirror get the present error.
+    async fn keep_failure(&mut self, table: usize, refusal: &Held) -> Result<(), Error> {
+        let page = self.retries[table].as_mut().expect("a retried item belongs to a page");
+        let outdated_ids = page.on_refused_again(&refusal.change.key, &refusal.cause);
+        if !self.is_mirror() {
+            return Ok(());
+        }
+        let failure_table = self.options.failure_table.as_ref().expect("failures come from a failure table");
+        let failures = Failures { client: self.client, failure_table, progress: &self.progress[table] };
+        for id in outdated_ids {
+            failures.replace_cause(&id, &refusal.cause).await?;
+            self.note_activity(true);
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ mod connection;
 mod passfile;
 mod sql;
 mod tls;
+mod violations;
 
 use std::{
     cell::{Cell, RefCell},
@@ -283,6 +284,14 @@ impl Destination for Postgres<'_> {
         self.execute(upsert, &changed, &mut written).await?;
         self.execute(if brought.is_some() { refresh } else { insert }, &copied, &mut written).await?;
         Ok(written)
+    }
+
+    async fn find_violations<'a>(
+        &self,
+        progress: &[Progress],
+        changes: &'a [Vec<Change>],
+    ) -> Result<Vec<(usize, Refusal<'a>)>, Error> {
+        self.try_out(progress, changes).await
     }
 
     async fn existing(&self, table: usize, keys: &[Key]) -> Result<Vec<Key>, Error> {
