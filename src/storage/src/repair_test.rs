@@ -293,7 +293,8 @@ fn a_wrong_list_of_tables_or_an_empty_table_is_quarantined() {
     let flip_in_list = |path: &Path| {
         let keyspace = path.join("fjall/keyspaces/1");
         let number = u64::from_le_bytes(*fs::read(keyspace.join("current")).unwrap().first_chunk().unwrap());
-        // One wrong byte would be corrected.
+        // With parity, or with only one wrong byte, the list would be corrected.
+        fs::remove_dir_all(path.join("fjall/parity")).unwrap();
         for offset in [45, 46] {
             flip(&keyspace.join(format!("v{number}")), offset);
         }
