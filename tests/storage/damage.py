@@ -190,8 +190,9 @@ def lose_last_sector(file):
 
 
 def remove_parity(node):
-    """Leaves the item store of a stopped node as older releases do."""
-    shutil.rmtree(node.data / "items/fjall/parity")
+    """Makes damage last. Parity covers all of a test's small files, but only the ends of large ones."""
+    for record in node.data.glob("items/fjall/parity/*"):
+        record.unlink()
 
 
 def item_file(node):
@@ -212,6 +213,7 @@ def damage_items(node, fraction=0.5):
     """Flips one bit in the item store of a stopped node."""
     file = item_file(node)
     flip_bit(file, offset_among_items(file, fraction))
+    remove_parity(node)
 
 
 def damage_item(node, item):
@@ -219,6 +221,7 @@ def damage_item(node, item):
     part = item["text"]["S"][500:520].encode()
     [file] = (file for file in node.data.glob("items/fjall/keyspaces/1/tables/*") if part in file.read_bytes())
     flip_bit(file, file.read_bytes().index(part))
+    remove_parity(node)
 
 
 def stream_segments(node):

@@ -39,6 +39,7 @@ use super::{
 };
 
 use self::{
+    files::ListedFile,
     levels::{Levels, Published, Run},
     merger::{Merger, strategy},
     parity::writer::ParityWriter,
@@ -63,6 +64,8 @@ pub(super) struct Fjall {
     _reaper: Reaper,
     _database: Database,
     path: PathBuf,
+    /// See [`files::files_of_names`].
+    files_of_names: Vec<ListedFile>,
     keyspace: Keyspace,
     levels: Published,
     writeback: Writeback,
@@ -96,9 +99,12 @@ impl Fjall {
             writeback.begin(keyspace.path());
             let reaper = Reaper::start(keyspace.clone(), levels.clone())?;
             let merger = Merger::start(keyspace.clone(), levels.clone(), writeback.clone(), free_bytes)?;
+            let files_of_names = files::files_of_names(store_of(&keyspace))?;
+            let parity = ParityWriter::start(&keyspace, levels.clone(), files_of_names.clone())?;
             Ok(Self {
                 merger,
-                _parity: ParityWriter::start(path, levels.clone())?,
+                _parity: parity,
+                files_of_names,
                 _reaper: reaper,
                 _database: database,
                 path: path.to_owned(),
@@ -140,6 +146,11 @@ impl Fjall {
 }
 
 /// Makes an empty store, and closes it.
+/// The directory of a keyspace's store, in the form in which fjall has the paths of its files.
+fn store_of(keyspace: &Keyspace) -> &Path {
+    keyspace.path().ancestors().nth(2).expect("a keyspace is two levels below its store")
+}
+
 fn create(path: &Path) -> Result<(), Error> {
     let database =
         Database::builder(path).worker_threads_unchecked(0).open().map_err(failed("create its files"))?;
@@ -207,6 +218,9 @@ impl Tables for Fjall {
         let blobs = levels.blob_files().map(|file| (FileId(1, file.id()), file.path(), file.checksum()));
         let next = tables.chain(blobs).filter(|(id, ..)| Some(*id) > after).min_by_key(|(id, ..)| *id);
         let Some((id, path, checksum)) = next else {
+            for file in &self.files_of_names {
+                files::check_file(&file.path, file.checksum)?;
+            }
             let _unchanging = self.keyspace.tree.get_version_history_lock();
             return files::check_lists(&self.path).map(|()| None);
         };

@@ -25,7 +25,10 @@ use super::disk::Disk;
 use super::engine::Engine;
 use super::error::io;
 use super::error::{Damage, catch_damage};
-use super::fjall::{Fjall, correction::correct_store};
+use super::fjall::{
+    Fjall,
+    correction::{correct_store, restore_store},
+};
 use super::redb::Redb;
 use super::rounds::Rounds;
 use super::sled::Sled;
@@ -49,7 +52,7 @@ pub struct Opened {
 ///
 /// If damage keeps fjall from opening, lost sectors and wrong bytes are corrected. A store that still does not open is quarantined,
 /// with a warning, and an empty one opened in its place. A store that is in use by another process, or was written by
-/// another engine or version, is refused and left unchanged.
+/// another engine, is refused and left unchanged.
 pub fn open(
     engine: Option<Engine>,
     path: &Path,
@@ -70,6 +73,9 @@ pub fn open(
     let attempt = if condemned.exists() && directory.exists() {
         Err(Error::Corrupt { doing: "open", source: Damage::Condemned })
     } else {
+        if engine == Engine::Fjall && directory.with_extension("damaged").exists() {
+            restore_store(&directory);
+        }
         let open = || open_engine(engine, &directory, cache_bytes, encryption, &lock);
         match open() {
             Err(Error::Corrupt { .. }) if engine == Engine::Fjall && correct_store(&directory) => open(),

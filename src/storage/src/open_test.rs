@@ -185,6 +185,63 @@ fn a_lost_sector_at_the_end_of_every_file_is_restored() {
 }
 
 #[test]
+fn the_states_before_a_large_index_are_restored() {
+    let mut subject = Subject::new(Engine::Fjall);
+    let noise = |number: u64| number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    let key = |number: u64| (0..125).map(|part| format!("{:016x}", noise(number * 125 + part))).collect();
+    let keys: Vec<String> = (0..1500).map(key).collect();
+    let writes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("x"))).collect();
+    subject.items.commit(batch(ONE, "the state", &writes)).unwrap();
+    subject.items = MemoryItems::new().items();
+    let path = subject.directory.path();
+    let mut distances = Vec::new();
+    for table in std::fs::read_dir(path.join("fjall/keyspaces/1/tables")).unwrap() {
+        change_file(&table.unwrap().path(), |bytes| {
+            let Some(offset) = bytes.windows(9).position(|part| part == b"the state") else { return };
+            bytes[offset..offset + 9].fill(0);
+            distances.push(bytes.len() - offset);
+        });
+    }
+    assert!(distances.iter().any(|distance| *distance > 1 << 20), "{distances:?}");
+    assert_eq!(open_whole(Engine::Fjall, path).groups().unwrap(), [ONE]);
+}
+
+#[test]
+fn damage_in_an_open_store_is_found_and_does_not_replace_the_parity() {
+    for name in ["tables/0", "current"] {
+        let (subject, _) = closed_fjall();
+        let path = subject.directory.path();
+        let items = open_whole(Engine::Fjall, path);
+        change_file(&path.join("fjall/keyspaces/0").join(name), |bytes| bytes.fill(0));
+        items.commit(batch(ONE, "2", &[("a", Some("y"))])).unwrap();
+        let mut verified = items.repair().verify_file(None);
+        while let Ok(Some(file)) = verified {
+            verified = items.repair().verify_file(Some(file.id));
+        }
+        assert!(verified.is_err(), "{name}");
+        drop(items);
+        assert_eq!(get(&*open_whole(Engine::Fjall, path), "a"), text("y"), "{name}");
+    }
+}
+
+#[test]
+fn a_store_that_is_known_to_be_damaged_gets_its_lost_sectors_back() {
+    let (subject, large) = closed_fjall();
+    let path = subject.directory.path();
+    change_file(&files_of_items(path)[3], |blobs| blobs[100..200].fill(0));
+    assert!(open_whole(Engine::Fjall, path).get(b"b").is_err());
+    assert_eq!(get(&*open_whole(Engine::Fjall, path), "b"), Some(large.into()));
+}
+
+#[test]
+fn a_pointer_with_a_wrong_number_is_restored() {
+    let (subject, _) = closed_fjall();
+    let path = subject.directory.path();
+    change_file(&files_of_items(path)[0], |pointer| pointer[..2].fill(0xff));
+    assert_eq!(get(&*open_whole(Engine::Fjall, path), "a"), text("x"));
+}
+
+#[test]
 fn a_missing_list_is_not_replaced_by_an_older_one() {
     let (subject, _) = closed_fjall();
     let path = subject.directory.path();

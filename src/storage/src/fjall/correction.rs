@@ -33,7 +33,7 @@ use lsm_tree::{
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::{
-    files::{KEYSPACES, VERSION, check_file, children, parse_pointer},
+    files::{KEYSPACES, VERSION, check_file, checksums_in, children, current_list, parse_pointer},
     parity::Record,
 };
 
@@ -75,6 +75,17 @@ pub(crate) fn correct_store(path: &Path) -> bool {
     corrector.has_changed_files
 }
 
+/// Restores the lost sectors that have parity, in a store that is known to be damaged, and is not open. A repair that follows then
+/// needs fewer items from other nodes, or none.
+pub(crate) fn restore_store(path: &Path) {
+    let mut corrector = Corrector { store: path, failed_searches: 0, has_changed_files: false };
+    for keyspace in children(&path.join(KEYSPACES)).unwrap_or_default() {
+        if let Err(error) = corrector.restore_listed_files(&keyspace) {
+            tracing::warn!(%error, path = %keyspace.display(), "could not check all files of the item store");
+        }
+    }
+}
+
 /// What a file holds.
 #[derive(Clone, Copy)]
 enum Kind {
@@ -102,15 +113,10 @@ impl Corrector<'_> {
     fn correct_keyspace(&mut self, keyspace: &Path) -> io::Result<()> {
         self.restore_pointer(keyspace)?;
         self.correct_pointer(keyspace)?;
-        let Some((number, checksum)) = parse_pointer(&fs::read(keyspace.join(CURRENT_VERSION_FILE))?) else {
-            return Ok(());
-        };
-        let list = keyspace.join(format!("v{number}"));
-        self.correct_file(&list, Kind::List, &HashSet::from([checksum]))?;
+        let Some(list) = current_list(keyspace)? else { return Ok(()) };
+        self.correct_file(&list.path, Kind::List, &HashSet::from([list.checksum]))?;
 
-        // Any 16 bytes of the list count as a checksum, which saves parsing it. They cannot match a file by chance.
-        let listed = fs::read(&list)?;
-        let checksums = listed.array_windows().map(|bytes| u128::from_le_bytes(*bytes)).collect();
+        let checksums = checksums_in(&list.path)?;
         for (folder, kind) in [(TABLES_FOLDER, Kind::Table), (BLOBS_FOLDER, Kind::Blob)] {
             for file in children(&keyspace.join(folder))? {
                 if let Err(error) = self.correct_file(&file, kind, &checksums) {
@@ -123,6 +129,10 @@ impl Corrector<'_> {
 
     /// Makes `current` name the newest list, if that list has a parity record. A list gets a record only once `current` has named it.
     fn restore_pointer(&mut self, keyspace: &Path) -> io::Result<()> {
+        let named = current_list(keyspace).ok().flatten();
+        if named.is_some_and(|list| check_file(&list.path, list.checksum).is_ok()) {
+            return Ok(());
+        }
         let Some(newest) = children(keyspace)?.iter().filter_map(|file| list_number(file)).max() else {
             return Ok(());
         };
@@ -134,7 +144,8 @@ impl Corrector<'_> {
         let found = parse_pointer(&read_unless_bad_sector(&pointer)?);
         // An older list would bring back old items.
         let missing_lists = newest + 1..=newest + MISSING_LISTS_MAX;
-        let names_missing_list = found.is_some_and(|(number, _)| missing_lists.contains(&number));
+        let names_missing_list = found
+            .is_some_and(|(number, checksum)| missing_lists.contains(&number) && checksum != record.checksum);
         if names_missing_list || found == Some((newest, record.checksum)) {
             return Ok(());
         }
@@ -146,12 +157,18 @@ impl Corrector<'_> {
     fn restore_sectors(&mut self, path: &Path, checksums: &HashSet<u128>) -> io::Result<()> {
         let record = Record::load(self.store, path).filter(|record| checksums.contains(&record.checksum));
         let Some(record) = record else { return Ok(()) };
-        if check_file(path, record.checksum).is_ok() {
-            return Ok(());
-        }
-        for offset in record.restore(path)? {
-            self.has_changed_files = true;
-            tracing::warn!(file = %path.display(), offset, "restored a sector of the item store; check the disk");
+        self.has_changed_files |= record.restore(path)?;
+        Ok(())
+    }
+
+    /// Restores the lost sectors of the tables and blob files in a keyspace's list.
+    fn restore_listed_files(&mut self, keyspace: &Path) -> io::Result<()> {
+        let Some(list) = current_list(keyspace)? else { return Ok(()) };
+        let checksums = checksums_in(&list.path)?;
+        for folder in [TABLES_FOLDER, BLOBS_FOLDER] {
+            for file in children(&keyspace.join(folder))? {
+                self.restore_sectors(&file, &checksums)?;
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! - fjall stores checksums of its lists of tables and of whole files, but never compares them. A wrong list gives wrong items.
 
 use std::{
+    collections::HashSet,
     fs::{self, File},
     io::{self, Read},
     path::{Path, PathBuf},
@@ -95,6 +96,49 @@ pub(super) fn check_lists(path: &Path) -> Result<(), Error> {
         check_file(&keyspace.join(format!("v{number}")), checksum)?;
     }
     Ok(())
+}
+
+/// A file that a start of fjall reads.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct ListedFile {
+    pub path: PathBuf,
+    /// The XXH3 of the whole file.
+    pub checksum: u128,
+    /// Where the index of a table begins. `None`: the file has no index, or is tiny.
+    pub index_offset: Option<u64>,
+}
+
+/// The checksums of the files in a list. Any 16 bytes count as a checksum, which saves parsing the list. They cannot match a file
+/// by chance.
+pub(super) fn checksums_in(list: &Path) -> io::Result<HashSet<u128>> {
+    Ok(fs::read(list)?.array_windows().map(|bytes| u128::from_le_bytes(*bytes)).collect())
+}
+
+/// The list of a keyspace, as `current` names it. `None`: `current` is too short.
+pub(super) fn current_list(keyspace: &Path) -> io::Result<Option<ListedFile>> {
+    let pointer = parse_pointer(&fs::read(keyspace.join(CURRENT_VERSION_FILE))?);
+    let list = |(number, checksum)| ListedFile {
+        path: keyspace.join(format!("v{number}")),
+        checksum,
+        index_offset: None,
+    };
+    Ok(pointer.map(list))
+}
+
+/// The files of keyspace 0, which has the names of the others. fjall does not show these files, and does not change them while
+/// the store is open. A table that does not match the list is left out.
+pub(super) fn files_of_names(store: &Path) -> io::Result<Vec<ListedFile>> {
+    let keyspace = store.join(KEYSPACES).join("0");
+    let Some(list) = current_list(&keyspace)? else { return Ok(Vec::new()) };
+    let checksums = checksums_in(&list.path)?;
+    let mut files = vec![list];
+    for path in children(&keyspace.join(TABLES_FOLDER))? {
+        let checksum = read_whole(&path).ok().map(|(_, checksum)| checksum);
+        if let Some(checksum) = checksum.filter(|checksum| checksums.contains(checksum)) {
+            files.push(ListedFile { path, checksum, index_offset: None });
+        }
+    }
+    Ok(files)
 }
 
 /// Decodes the file `current`: the number of the list (8 bytes), and its XXH3 (16 bytes), both little-endian.

@@ -24,6 +24,7 @@ use super::{
     blobs, failed, files,
     levels::Published,
     relocation::{ROOM_FACTOR, Relocation, Threshold},
+    store_of,
     writeback::{FREE_BYTES_MIN, Writeback},
 };
 use crate::{Error, Reclaimed, Trouble, batch::SCALE, space::FreeBytes};
@@ -395,8 +396,7 @@ impl Shared {
         if let Err(error) = done {
             let swept =
                 self.sweep().inspect_err(|error| tracing::warn!(%error, "unused tables stay for now"));
-            let store =
-                self.keyspace.path().ancestors().nth(2).expect("a keyspace is two levels below its store");
+            let store = store_of(&self.keyspace);
             return Err((files::explain(store, failed(doing)(error)), swept.unwrap_or(0)));
         }
         // fjall's older lists of tables keep the files of obsolete ones.

@@ -9,7 +9,7 @@
 //! |-----------|------------------------------------------------------------------------------|
 //! | 16        | the XXH3 of the whole file, by which fjall's lists know the file             |
 //! | 8, 8      | where the covered range begins, and the file's length                        |
-//! | 2 sectors | the odd parity of the range's even sectors, and of its odd sectors           |
+//! | 2 sectors | the inverted XOR of the range's even sectors, and that of its odd sectors    |
 //! | 8 each    | the XXH3 of each sector of the range, which tells which sector is lost       |
 //! | 16        | the XXH3 of the record up to here                                            |
 //!
@@ -28,14 +28,14 @@ use std::{
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::files::{ListedFile, check_file};
+
 const FOLDER: &str = "parity";
 const SECTOR_BYTES: usize = 4096;
 /// Sectors take turns in two groups, so that damage across the border of two sectors can be restored.
 const GROUPS: usize = 2;
-/// A record covers this much of the end of a file, for the states and the metadata.
-const COVERED_BYTES_MIN: u64 = 512 * 1024;
-/// A record also covers one part in this many of the file, for the index and the Bloom filter.
-const COVERED_DIVISOR: u64 = 16;
+/// A record covers all that follows a file's items, and this much before. The states of the partitions sort after the items.
+const STATES_BYTES: u64 = 512 * 1024;
 
 type Sector = [u8; SECTOR_BYTES];
 
@@ -56,14 +56,14 @@ fn record_path(store: &Path, file: &Path) -> PathBuf {
 }
 
 impl Record {
-    /// Reads the end of a file that has this checksum.
-    fn compute(path: &Path, checksum: u128) -> io::Result<Self> {
-        let file = File::open(path)?;
+    /// Reads the end of a file.
+    fn compute(listed: &ListedFile) -> io::Result<Self> {
+        let file = File::open(&listed.path)?;
         let length = file.metadata()?.len();
-        let start = length.saturating_sub(COVERED_BYTES_MIN + length / COVERED_DIVISOR);
+        let start = listed.index_offset.unwrap_or(length).min(length).saturating_sub(STATES_BYTES);
         let sector_start = start - start % SECTOR_BYTES as u64;
         let mut record = Self {
-            checksum,
+            checksum: listed.checksum,
             covered: sector_start..length,
             parities: [[u8::MAX; SECTOR_BYTES]; GROUPS],
             sector_checksums: Vec::new(),
@@ -121,18 +121,22 @@ impl Record {
         Ok(sector)
     }
 
-    /// Writes the lost sectors of the file again, as far as the parity allows. Returns their offsets.
-    pub(super) fn restore(&self, path: &Path) -> io::Result<Vec<u64>> {
+    /// Writes the lost sectors of the file again, as far as the parity allows. Returns whether it has changed the file.
+    pub(super) fn restore(&self, path: &Path) -> io::Result<bool> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let mut offsets = Vec::new();
-        for group in 0..GROUPS {
-            let Some((number, sector)) = self.rebuild_lost_sector(&file, group) else { continue };
+        let rebuilt: Vec<_> =
+            (0..GROUPS).filter_map(|group| self.rebuild_lost_sector(&file, group)).collect();
+        // The record may have been computed from a byte that was wrong then, and has been corrected since.
+        if rebuilt.is_empty() || check_file(path, self.checksum).is_ok() {
+            return Ok(false);
+        }
+        for (number, sector) in rebuilt {
             let (offset, length) = self.place_of(number);
             file.write_all_at(&sector[..length], offset)?;
             file.sync_all()?;
-            offsets.push(offset);
+            tracing::warn!(file = %path.display(), offset, "restored a sector of the item store; check the disk");
         }
-        Ok(offsets)
+        Ok(true)
     }
 
     /// The number and the original content of a group's lost sector. `None`: the group has lost no sector, or more than one.
@@ -171,8 +175,10 @@ mod tests {
         let path = store.path().join("file");
         let intact: Vec<u8> = (0..LENGTH).map(|offset| (offset % 251) as u8).collect();
         fs::write(&path, &intact).unwrap();
+        let listed =
+            ListedFile { path: path.clone(), checksum: xxh3_128(&intact), index_offset: Some(800_000) };
         fs::create_dir(store.path().join(FOLDER)).unwrap();
-        fs::write(record_path(store.path(), &path), Record::compute(&path, 7).unwrap().encode()).unwrap();
+        fs::write(record_path(store.path(), &path), Record::compute(&listed).unwrap().encode()).unwrap();
         let mut damaged = intact.clone();
         for range in lost {
             damaged[range.clone()].fill(0);
@@ -189,7 +195,7 @@ mod tests {
 
     #[test]
     fn any_4096_bytes_near_the_end_are_restored() {
-        for distance in [0, 1, 576, 4096, 10_000, 560_000] {
+        for distance in [0, 1, 576, 4096, 10_000, 700_000] {
             let lost = LENGTH - distance - SECTOR_BYTES..LENGTH - distance;
             assert!(is_restored(&[lost]), "{distance}");
         }

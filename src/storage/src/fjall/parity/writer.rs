@@ -3,19 +3,20 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
     thread::JoinHandle,
     time::Duration,
 };
 
-use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
+use ::fjall::Keyspace;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{FOLDER, Record, record_path};
 use crate::fjall::{
-    files::{KEYSPACES, children, parse_pointer},
-    levels::Published,
+    files::{ListedFile, children},
+    levels::{Levels, Published},
+    store_of,
 };
 
 /// The pause between two steps.
@@ -30,10 +31,21 @@ pub(crate) struct ParityWriter {
 }
 
 impl ParityWriter {
-    /// `levels`: the files of the keyspace that has the items.
-    pub(crate) fn start(store: &Path, levels: Published) -> io::Result<Self> {
+    /// `levels` has the files of `keyspace`. `other_files` are those of the store that never change.
+    pub(crate) fn start(
+        keyspace: &Keyspace,
+        levels: Published,
+        other_files: Vec<ListedFile>,
+    ) -> io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
-        let records = Records { store: store.to_owned(), levels, handled: BTreeMap::new(), version: None };
+        let records = Records {
+            store: store_of(keyspace).to_owned(),
+            keyspace: keyspace.path().to_owned(),
+            levels,
+            other_files,
+            handled: BTreeMap::new(),
+            version: None,
+        };
         let thread = std::thread::Builder::new().name("items-parity".to_owned());
         Ok(Self { stop, thread: Some(thread.spawn(move || records.run(&stopped))?) })
     }
@@ -50,7 +62,9 @@ impl Drop for ParityWriter {
 
 struct Records {
     store: PathBuf,
+    keyspace: PathBuf,
     levels: Published,
+    other_files: Vec<ListedFile>,
     /// The files that need no more work, with their checksums.
     handled: BTreeMap<PathBuf, u128>,
     /// The version of the list whose files were all handled.
@@ -72,59 +86,56 @@ impl Records {
     }
 
     fn step(&mut self) -> io::Result<()> {
-        let version = self.levels.get().version;
+        let levels = self.levels.get();
+        let version = levels.version;
         if self.version == Some(version) {
             return Ok(());
         }
-        let files = self.files_in_use()?;
+        let files = self.files_in_use(&levels)?;
+        // Obsolete files stay for as long as their list is held.
+        drop(levels);
         self.delete_others(&files)?;
         let mut read_bytes = 0;
-        for (file, checksum) in files {
+        for file in files {
             if read_bytes >= STEP_BYTES {
                 return Ok(());
             }
-            if self.handled.get(&file) != Some(&checksum) {
-                read_bytes += self.cover(&file, checksum)?;
-                self.handled.insert(file, checksum);
+            if self.handled.get(&file.path) != Some(&file.checksum) {
+                read_bytes += self.cover(&file)?;
+                self.handled.insert(file.path, file.checksum);
             }
         }
         self.version = Some(version);
         Ok(())
     }
 
-    /// All files that a start reads, with their checksums. The lists come first, and then the newest tables.
-    fn files_in_use(&self) -> io::Result<Vec<(PathBuf, u128)>> {
-        let keyspaces = self.store.join(KEYSPACES);
-        let mut files = Vec::new();
-        for keyspace in children(&keyspaces)? {
-            let pointer = parse_pointer(&fs::read(keyspace.join(CURRENT_VERSION_FILE))?);
-            files.extend(pointer.map(|(number, checksum)| (keyspace.join(format!("v{number}")), checksum)));
+    /// All files that a start reads. The small ones come first, and then the newest tables.
+    fn files_in_use(&self, levels: &Levels) -> io::Result<Vec<ListedFile>> {
+        let list = self.keyspace.join(format!("v{}", levels.version));
+        // A list is read only once, while it is new. Later damage must not replace its record.
+        let checksum = match self.handled.get(&list) {
+            Some(checksum) => *checksum,
+            None => xxh3_128(&fs::read(&list)?),
+        };
+        let mut files = vec![ListedFile { path: list, checksum, index_offset: None }];
+        files.extend(self.other_files.iter().cloned());
+        for table in levels.tables() {
+            // This size is only that of the table's data blocks.
+            let index_offset = Some(table.metadata.file_size);
+            let checksum = table.checksum().into_u128();
+            files.push(ListedFile { path: table.path.to_path_buf(), checksum, index_offset });
         }
-        // Keyspace 0 has the names of the others. fjall does not show its tables, which are tiny.
-        for table in children(&keyspaces.join("0").join(TABLES_FOLDER))? {
-            let checksum = xxh3_128(&fs::read(&table)?);
-            files.push((table, checksum));
-        }
-        let levels = self.levels.get();
-        let tables = levels.tables().map(|table| (table.path.as_path(), table.checksum()));
-        let blobs = levels.blob_files().map(|file| (file.path(), file.checksum()));
-        for (path, checksum) in tables.chain(blobs) {
-            files.push((self.in_store(path), checksum.into_u128()));
+        for blobs in levels.blob_files() {
+            let checksum = blobs.checksum().into_u128();
+            files.push(ListedFile { path: blobs.path().to_owned(), checksum, index_offset: None });
         }
         Ok(files)
     }
 
-    /// fjall makes its paths absolute, while the path of the store may be relative.
-    fn in_store(&self, file: &Path) -> PathBuf {
-        // A file is at `keyspaces/<number>/<folder>/<name>`.
-        let store = file.ancestors().nth(4).expect("a file is four levels below its store");
-        self.store.join(file.strip_prefix(store).expect("an ancestor is a prefix"))
-    }
-
     /// Deletes the records of all files but these. The parity of a small file shows its items, which may have been deleted.
-    fn delete_others(&mut self, files: &[(PathBuf, u128)]) -> io::Result<()> {
+    fn delete_others(&mut self, files: &[ListedFile]) -> io::Result<()> {
         let needed: BTreeSet<PathBuf> =
-            files.iter().map(|(file, _)| record_path(&self.store, file)).collect();
+            files.iter().map(|file| record_path(&self.store, &file.path)).collect();
         self.handled.retain(|file, _| needed.contains(&record_path(&self.store, file)));
         let folder = self.store.join(FOLDER);
         if !folder.try_exists()? {
@@ -139,13 +150,13 @@ impl Records {
     }
 
     /// Writes the record of a file, unless the record exists. Returns how much of the file was read.
-    fn cover(&self, file: &Path, checksum: u128) -> io::Result<u64> {
-        if Record::load(&self.store, file).is_some_and(|record| record.checksum == checksum) {
+    fn cover(&self, file: &ListedFile) -> io::Result<u64> {
+        if Record::load(&self.store, &file.path).is_some_and(|record| record.checksum == file.checksum) {
             return Ok(0);
         }
         // A file that cannot be read has just become obsolete, or is damaged. The other files still need their records.
-        let Ok(record) = Record::compute(file, checksum) else { return Ok(0) };
-        fs::write(record_path(&self.store, file), record.encode())?;
+        let Ok(record) = Record::compute(file) else { return Ok(0) };
+        fs::write(record_path(&self.store, &file.path), record.encode())?;
         Ok(record.covered.end - record.covered.start)
     }
 }
