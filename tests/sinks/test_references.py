@@ -10,7 +10,7 @@ from harness.nodes import until
 from harness.served import new_name
 
 CASCADE = "ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED"
-# The sink can check a foreign key before a commit. It cannot check a trigger.
+# The sink checks deferred constraints before a commit. That check cannot foresee the trigger of these tests.
 KINDS_OF_REFERENCES = pytest.mark.parametrize("by_trigger", [False, True], ids=["foreign key", "trigger"])
 
 
@@ -32,7 +32,8 @@ class Shop:
         """Has each commit check that the written orders have customers."""
         self.postgres.sql(
             f"CREATE FUNCTION check_{self.orders}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
-            f"IF NEW.customer NOT IN (SELECT id FROM {self.customers}) THEN RAISE 'no such customer'; END IF; "
+            f"IF current_query() = 'COMMIT' AND NEW.customer NOT IN (SELECT id FROM {self.customers}) "
+            "THEN RAISE 'no such customer'; END IF; "
             "RETURN NULL; END $$"
         )
         self.postgres.sql(
@@ -174,9 +175,31 @@ def test_bad_rows_in_the_failure_table_do_not_keep_a_needed_row_of_their_table_f
     until("the needed order has left the failure table", lambda: "needed" not in shop.errors())
     errors = shop.errors()
     assert errors.keys() == {"orphan", "follower", "duplicate"}
-    assert f"(customer) is not in table {shop.customers}" in errors["orphan"]
-    assert f"(follows) is not in table {orders}" in errors["follower"]
-    assert "another row has the same (code)" in errors["duplicate"]
+    assert "(customer)=(nobody) is not present" in errors["orphan"]
+    assert "(follows)=(orphan) is not present" in errors["follower"]
+    assert "(code)=(x) already exists" in errors["duplicate"]
+
+
+def test_a_retry_writes_exactly_the_rows_that_postgresql_accepts(node, postgres):
+    table = Table(node, {"id": "old", "up": "gone"}, {"id": "parent", "code": "p"}, {"id": "child", "up": "p"})
+    flags = ["--column", "up:text", "--column", "code:text", *table.on_failure]
+    table.sink(postgres, *flags)
+    deferred = "DEFERRABLE INITIALLY DEFERRED"
+    postgres.sql(f"ALTER TABLE {table} ADD UNIQUE (code)")
+    postgres.sql(f"ALTER TABLE {table} ADD FOREIGN KEY (up) REFERENCES {table} (code) {deferred} NOT VALID")
+    with refusing_all(postgres, table):
+        # PostgreSQL does not check a reference that stays as it is.
+        table.put({"id": "old", "up": "gone", "n": 1})
+        table.put({"id": "parent", "code": "changed"}, {"id": "orphan", "up": "nobody"})
+        # The row that is referred to sorts last, and the bad rows lie between the two.
+        table.put({"id": "a", "up": "z"}, {"id": "z", "code": "z"})
+        table.sink(postgres, *flags)
+
+    assert "still refuses 2 items" in table.retry(postgres, code=1)
+    assert table.failed_ids() == ["orphan", "parent"]
+    rows = {item["id"]: item for item in postgres.items(table)}
+    assert rows.keys() == {"a", "child", "old", "parent", "z"}
+    assert rows["old"]["n"] == 1
 
 
 def test_a_sink_that_waits_for_a_moment_is_reported_as_blocked(node, postgres, start):

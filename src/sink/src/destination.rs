@@ -108,11 +108,10 @@ pub(crate) trait Destination {
         self.write(table, progress, changes).await
     }
 
-    /// Those of these changes that would violate a deferred constraint if all were written, each with its table. Changes nothing.
-    /// Both slices have one element for each table.
+    /// The changes without which a commit of all others satisfies the deferred constraints, each with its table. Changes nothing.
+    /// `changes` has one element for each table.
     async fn find_violations<'a>(
         &self,
-        _progress: &[Progress],
         _changes: &'a [Vec<Change>],
     ) -> Result<Vec<(usize, Refusal<'a>)>, Error> {
         Ok(Vec::new())

@@ -168,7 +168,9 @@ impl<'a> Process<'a> {
             end = self.run_sessions(stop) => end,
             never = self.reporter.run() => match never {},
         };
-        self.reporter.report(end.as_ref().err().map(Error::to_string)).await;
+        // A retry that fails does not stop the sink, which may be standing by.
+        let error = end.as_ref().err().filter(|_| !self.is_retry);
+        self.reporter.report(error.map(Error::to_string)).await;
         end
     }
 

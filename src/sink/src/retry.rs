@@ -153,8 +153,8 @@ impl Passes {
 
     /// Begins passes after a commit has violated a deferred constraint, because a failure may be the missing row.
     ///
-    /// The missing row may be on a later page. And another failure may violate a constraint that the sink cannot check beforehand,
-    /// such as a trigger. So the calls take turns: first the failures of all tables together, and then each page of each table alone.
+    /// The missing row may be on a later page. And the destination cannot always tell the missing row from a failure that violates
+    /// a constraint itself. So the calls take turns: first the failures of all tables together, and then each page of each table alone.
     pub(crate) fn begin_for_constraint(&mut self, tables: usize) {
         if let Some(PageStart { table, after }) = self.next_single_page.take() {
             self.pending.retain(|_, pass| pass.is_requested);

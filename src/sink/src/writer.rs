@@ -30,8 +30,6 @@ const WRITE_BYTES: usize = 2 << 20;
 /// The most refused changes that may wait for a later change, and their bytes.
 const HELD_MAX: usize = 5000;
 const HELD_BYTES_MAX: usize = 16 << 20;
-/// A retried row that is left out may be the parent of other retried rows. Their search is repeated at most this often.
-const VIOLATION_ROUNDS_MAX: usize = 32;
 /// How often a step without changes is committed, until the tables have been [quiet](QUIET).
 const BUSY_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -398,19 +396,13 @@ impl<'a> Writer<'a> {
 
     /// Takes the changes out of a retry that would make its commit fail. `changes` has one element for each table.
     async fn leave_out_violations(&mut self, changes: &mut [Vec<Change>]) -> Result<(), Error> {
-        for _ in 0..VIOLATION_ROUNDS_MAX {
-            let violations = self.destination.find_violations(&self.progress, changes).await?;
-            if violations.is_empty() {
-                break;
-            }
-            let mut left_out = vec![HashSet::new(); changes.len()];
-            for (table, refusal) in violations {
-                left_out[table].insert(refusal.change.key.clone());
-                self.keep_failure(table, &refusal.into()).await?;
-            }
-            for (changes, left_out) in changes.iter_mut().zip(left_out) {
-                changes.retain(|change| !left_out.contains(&change.key));
-            }
+        let mut left_out = vec![HashSet::new(); changes.len()];
+        for (table, refusal) in self.destination.find_violations(changes).await? {
+            left_out[table].insert(refusal.change.key.clone());
+            self.keep_failure(table, &refusal.into()).await?;
+        }
+        for (changes, left_out) in changes.iter_mut().zip(left_out) {
+            changes.retain(|change| !left_out.contains(&change.key));
         }
         Ok(())
     }

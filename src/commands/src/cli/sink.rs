@@ -376,7 +376,7 @@ async fn retry(global: &Global, ends: &Ends, on_failure: &str) -> Result<(), Err
     );
     if !refused.is_empty() {
         return Err(Error::Negative(format!(
-            "the destination still refuses {}: see the failure table",
+            "the destination still refuses {}: see the failure table. All other items were written",
             refused.join(", ")
         )));
     }

@@ -149,6 +149,11 @@ fn is_storable(Key(values): &Key) -> bool {
     !values.iter().any(|value| value.contains('\0'))
 }
 
+/// Whether the error of a commit is of the class of constraints, or of what a trigger raises.
+fn is_deferred_violation(error: &tokio_postgres::Error) -> bool {
+    error.code().is_some_and(|code| ["23", "P0"].iter().any(|class| code.code().starts_with(class)))
+}
+
 fn lock_id(relation: &str) -> i64 {
     xxh3_64(format!("watertable sink {relation}").as_bytes()).cast_signed()
 }
@@ -288,10 +293,9 @@ impl Destination for Postgres<'_> {
 
     async fn find_violations<'a>(
         &self,
-        progress: &[Progress],
         changes: &'a [Vec<Change>],
     ) -> Result<Vec<(usize, Refusal<'a>)>, Error> {
-        self.try_out(progress, changes).await
+        violations::find(self, changes).await
     }
 
     async fn existing(&self, table: usize, keys: &[Key]) -> Result<Vec<Key>, Error> {
@@ -335,11 +339,7 @@ impl Destination for Postgres<'_> {
         }
         self.is_in_transaction.set(false);
         client.batch_execute("COMMIT").await.map_err(|error| {
-            // The classes of constraints, and of what a trigger raises.
-            let is_deferred_check = error
-                .code()
-                .is_some_and(|code| ["23", "P0"].iter().any(|class| code.code().starts_with(class)));
-            if is_deferred_check {
+            if is_deferred_violation(&error) {
                 Error::Violated(format!("PostgreSQL: {}", cause(&error)))
             } else {
                 error.into()

@@ -1,162 +1,167 @@
-//! Finds the rows that would violate a deferred constraint of their mirror.
+//! Finds the retried changes that would make a commit violate a deferred constraint.
 //!
 //! PostgreSQL checks such a constraint at the commit, and then fails the whole transaction without naming the row's key. So the
-//! rows are written on trial, and a query repeats the check of each foreign key and each unique constraint.
+//! changes are written on trial, and `SET CONSTRAINTS` runs the checks early. Bisection then finds the changes at fault.
+//!
+//! The transaction already has the stream's changes, and those may need a retried row. Bisection works only if the transaction
+//! passes without the changes under test. So a trial first finds and writes the needed rows.
 
-use std::collections::BTreeMap;
+use tokio_postgres::Client;
 
-use tokio_postgres::Row;
-
-use super::{Postgres, key_arrays, key_in};
+use super::{Postgres, cause, is_deferred_violation, is_storable};
 use crate::{
     Error,
-    change::{Change, Key},
-    destination::{Destination, Refusal},
-    progress::Progress,
+    change::Change,
+    destination::{Refusal, Written},
 };
 
-/// Takes a relation. A foreign key is left out if row-level security may hide its targets from this user. A foreign key to a
-/// partitioned table has a child constraint for each partition, and these are left out, too.
-const DEFERRED_CONSTRAINTS: &str = "SELECT quote_ident(conname), NULLIF(confrelid, 0)::regclass::text, \
-    ARRAY(SELECT quote_ident(attname) FROM unnest(conkey) WITH ORDINALITY AS listed (number, place) \
-        JOIN pg_attribute ON attrelid = conrelid AND attnum = number ORDER BY place), \
-    ARRAY(SELECT quote_ident(attname) FROM unnest(confkey) WITH ORDINALITY AS listed (number, place) \
-        JOIN pg_attribute ON attrelid = confrelid AND attnum = number ORDER BY place) \
-    FROM pg_constraint WHERE conrelid = to_regclass($1) AND condeferred AND conparentid = 0 \
-    AND (contype = 'u' OR contype = 'f' AND NOT row_security_active(confrelid)) ORDER BY conname";
+/// Takes relations. PostgreSQL implements every deferred constraint by triggers.
+const HAS_DEFERRED_CONSTRAINTS: &str = "SELECT EXISTS (SELECT FROM pg_trigger \
+    WHERE tginitdeferred AND tgrelid IN (SELECT to_regclass(name) FROM unnest($1::text[]) AS name))";
 
-/// The class of errors for a missing right, operator or collation. Source: the manual's appendix "Error Codes".
-const RULE_VIOLATION_CLASS: &str = "42";
+/// A row may fail only because the row that it refers to comes later. So the failed rows are tried again, up to this often.
+const ROUNDS_MAX: usize = 4;
 
-/// A foreign key or a unique constraint. All names are quoted identifiers.
-struct Constraint {
-    name: String,
-    columns: Vec<String>,
-    /// The table that a foreign key refers to. `None` for a unique constraint.
-    target: Option<String>,
-    target_columns: Vec<String>,
+/// A retried change, with its table.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    table: usize,
+    change: &'a Change,
 }
 
-impl Constraint {
-    fn from_row(row: &Row) -> Result<Self, Error> {
-        Ok(Self {
-            name: row.try_get(0)?,
-            target: row.try_get(1)?,
-            columns: row.try_get(2)?,
-            target_columns: row.try_get(3)?,
-        })
-    }
+/// A candidate that fails, with PostgreSQL's error.
+type Violation<'a> = (Candidate<'a>, String);
 
-    /// The condition that the row `mirror` of this relation violates the constraint.
-    fn condition(&self, relation: &str) -> String {
-        let Some(target) = &self.target else {
-            let is_equal = self.equals(&self.columns);
-            return format!(
-                "EXISTS (SELECT FROM {relation} AS other WHERE {is_equal} AND other.ctid <> mirror.ctid)"
-            );
-        };
-        // A row with NULL in any of these columns refers to nothing.
-        let present: Vec<String> =
-            self.columns.iter().map(|column| format!("mirror.{column} IS NOT NULL")).collect();
-        let has_reference = present.join(" AND ");
-        let is_equal = self.equals(&self.target_columns);
-        format!("{has_reference} AND NOT EXISTS (SELECT FROM {target} AS other WHERE {is_equal})")
+/// See [`Destination::find_violations`](crate::destination::Destination::find_violations).
+pub(super) async fn find<'a>(
+    postgres: &Postgres<'_>,
+    changes: &'a [Vec<Change>],
+) -> Result<Vec<(usize, Refusal<'a>)>, Error> {
+    let mut candidates = Vec::new();
+    for (table, changes) in changes.iter().enumerate() {
+        candidates.extend(changes.iter().map(|change| Candidate { table, change }));
     }
-
-    /// The condition that the constraint's columns in the row `mirror` equal these columns in the row `other`.
-    fn equals(&self, other_columns: &[String]) -> String {
-        let pairs = self.columns.iter().zip(other_columns);
-        let comparisons: Vec<String> =
-            pairs.map(|(own, other)| format!("other.{other} = mirror.{own}")).collect();
-        comparisons.join(" AND ")
+    let trial = Trial { postgres, client: &postgres.connection.client };
+    if candidates.is_empty() || !trial.has_deferred_constraints().await? {
+        return Ok(Vec::new());
     }
-
-    fn explain(&self) -> String {
-        let name = &self.name;
-        let columns = self.columns.join(", ");
-        match &self.target {
-            Some(target) => {
-                format!(
-                    "the row violates foreign key {name}: the value of ({columns}) is not in table {target}"
-                )
-            }
-            None => {
-                format!("the row violates unique constraint {name}: another row has the same ({columns})")
-            }
-        }
-    }
+    postgres.begin().await?;
+    trial.client.batch_execute("SAVEPOINT trial; SET CONSTRAINTS ALL DEFERRED").await?;
+    let violations = trial.run(candidates).await?;
+    trial.client.batch_execute("ROLLBACK TO trial; RELEASE trial").await?;
+    let refusal = |(Candidate { table, change }, cause)| (table, Refusal { change, cause });
+    Ok(violations.into_iter().map(refusal).collect())
 }
 
-impl Postgres<'_> {
-    /// See [`Destination::find_violations`].
-    pub(super) async fn try_out<'a>(
-        &self,
-        progress: &[Progress],
-        changes: &'a [Vec<Change>],
-    ) -> Result<Vec<(usize, Refusal<'a>)>, Error> {
-        let client = &self.connection.client;
-        let mut constraints = Vec::new();
-        for table in (0..changes.len()).filter(|table| !changes[*table].is_empty()) {
-            for row in client.query(DEFERRED_CONSTRAINTS, &[&self.statements[table].relation]).await? {
-                constraints.push((table, Constraint::from_row(&row)?));
-            }
-        }
-        if constraints.is_empty() {
+/// Writes that are all rolled back in the end.
+struct Trial<'p> {
+    postgres: &'p Postgres<'p>,
+    client: &'p Client,
+}
+
+impl Trial<'_> {
+    async fn has_deferred_constraints(&self) -> Result<bool, Error> {
+        let statements = self.postgres.statements.iter();
+        let relations: Vec<&String> = statements.map(|statements| &statements.relation).collect();
+        Ok(self.client.query_one(HAS_DEFERRED_CONSTRAINTS, &[&relations]).await?.try_get(0)?)
+    }
+
+    /// Returns nothing if no choice of candidates was found that passes. The commit then fails, and shows the error.
+    async fn run<'a>(&self, mut waiting: Vec<Candidate<'a>>) -> Result<Vec<Violation<'a>>, Error> {
+        if self.error_with(&waiting).await?.is_none() {
             return Ok(Vec::new());
         }
+        while let Some(error) = self.error_with(&[]).await? {
+            let Some(position) = self.find_needed(&waiting, &error).await? else { return Ok(Vec::new()) };
+            self.write(&[waiting.remove(position)]).await?;
+        }
+        self.settle_checks().await?;
 
-        self.begin().await?;
-        client.batch_execute("SAVEPOINT trial").await?;
-        let mut accepted = Vec::new();
-        for (table, changes) in changes.iter().enumerate() {
-            accepted.push(self.write_accepted(table, &progress[table], changes).await?);
-        }
         let mut violations = Vec::new();
-        for (table, constraint) in constraints {
-            for key in self.violating_keys(table, &constraint, &accepted[table]).await? {
-                let Some(change) = accepted[table].remove(&key) else { continue };
-                violations.push((table, Refusal { change, cause: constraint.explain() }));
+        for _ in 0..ROUNDS_MAX {
+            violations = self.write_what_passes(&waiting).await?;
+            if violations.len() == waiting.len() {
+                break;
             }
+            waiting = violations.iter().map(|(candidate, _)| *candidate).collect();
         }
-        client.batch_execute("ROLLBACK TO trial; RELEASE trial").await?;
         Ok(violations)
     }
 
-    /// Writes changes, and returns those that have become rows.
-    async fn write_accepted<'a>(
-        &self,
-        table: usize,
-        progress: &Progress,
-        changes: &'a [Change],
-    ) -> Result<BTreeMap<&'a Key, &'a Change>, Error> {
-        let items = changes.iter().filter(|change| change.body.is_some());
-        let mut accepted: BTreeMap<&Key, &Change> = items.map(|change| (&change.key, change)).collect();
-        for refusal in self.write(table, progress, changes).await?.refusals {
-            accepted.remove(&refusal.change.key);
+    /// The position of the first candidate with which `error` goes away. Changes nothing.
+    ///
+    /// PostgreSQL checks the rows in the order of their writes. So a candidate's own violation does not hide that error.
+    async fn find_needed(&self, candidates: &[Candidate<'_>], error: &str) -> Result<Option<usize>, Error> {
+        if self.error_with(candidates).await?.as_deref() == Some(error) {
+            return Ok(None);
         }
-        Ok(accepted)
+        self.client.batch_execute("SAVEPOINT search").await?;
+        // The candidates before this range are written, and have not helped.
+        let mut range = 0..candidates.len();
+        while range.len() > 1 {
+            let middle = range.start.midpoint(range.end);
+            let first_half = &candidates[range.start..middle];
+            if self.error_with(first_half).await?.as_deref() == Some(error) {
+                self.write(first_half).await?;
+                range.start = middle;
+            } else {
+                range.end = middle;
+            }
+        }
+        self.client.batch_execute("ROLLBACK TO search; RELEASE search").await?;
+        Ok(range.next())
     }
 
-    /// The keys of those `rows` that violate a constraint. If the query is not allowed, the check is left to the commit.
-    async fn violating_keys(
-        &self,
-        table: usize,
-        constraint: &Constraint,
-        rows: &BTreeMap<&Key, &Change>,
-    ) -> Result<Vec<Key>, Error> {
-        let client = &self.connection.client;
-        let statements = &self.statements[table];
-        let query = format!("{} AND {}", statements.existing, constraint.condition(&statements.relation));
-        let [partition, sort] = key_arrays(rows.keys().copied());
-        let no_items = Vec::<&str>::new();
-        client.batch_execute("SAVEPOINT query").await?;
-        match client.query(&query, &[&partition, &sort, &no_items]).await {
-            Ok(found) => found.iter().map(key_in).collect(),
-            Err(error) if error.code().is_some_and(|code| code.code().starts_with(RULE_VIOLATION_CLASS)) => {
-                client.batch_execute("ROLLBACK TO query").await?;
-                Ok(Vec::new())
+    /// Writes the candidates with which the transaction still passes, and returns the others.
+    async fn write_what_passes<'a>(&self, candidates: &[Candidate<'a>]) -> Result<Vec<Violation<'a>>, Error> {
+        let mut violations = Vec::new();
+        let mut parts = vec![candidates];
+        while let Some(part) = parts.pop() {
+            let Some(error) = self.error_with(part).await? else {
+                self.write(part).await?;
+                self.settle_checks().await?;
+                continue;
+            };
+            match part {
+                [] => {}
+                [candidate] => violations.push((*candidate, error)),
+                _ => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.extend([second, first]);
+                }
             }
-            Err(error) => Err(error.into()),
         }
+        Ok(violations)
+    }
+
+    /// The error that a commit with these candidates would get. Changes nothing.
+    async fn error_with(&self, candidates: &[Candidate<'_>]) -> Result<Option<String>, Error> {
+        self.client.batch_execute("SAVEPOINT attempt").await?;
+        self.write(candidates).await?;
+        let found = match self.client.batch_execute("SET CONSTRAINTS ALL IMMEDIATE").await {
+            Ok(()) => None,
+            Err(error) if is_deferred_violation(&error) => Some(cause(&error)),
+            Err(error) => return Err(error.into()),
+        };
+        self.client.batch_execute("ROLLBACK TO attempt; RELEASE attempt").await?;
+        Ok(found)
+    }
+
+    /// Runs the checks of all writes so far, which are known to pass. Otherwise each later attempt would repeat those checks.
+    async fn settle_checks(&self) -> Result<(), Error> {
+        Ok(self.client.batch_execute("SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED").await?)
+    }
+
+    /// A change that is refused at once is skipped. The real write meets that refusal again.
+    async fn write(&self, candidates: &[Candidate<'_>]) -> Result<(), Error> {
+        for of_table in candidates.chunk_by(|one, other| one.table == other.table) {
+            let statements = &self.postgres.statements[of_table[0].table];
+            let changes = of_table.iter().map(|candidate| candidate.change);
+            let storable = changes.filter(|change| is_storable(&change.key));
+            let (items, deletions): (Vec<_>, Vec<_>) = storable.partition(|change| change.body.is_some());
+            self.postgres.execute(&statements.delete, &deletions, &mut Written::default()).await?;
+            self.postgres.execute(&statements.upsert, &items, &mut Written::default()).await?;
+        }
+        Ok(())
     }
 }
