@@ -642,7 +642,7 @@ fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Statu
         Code::NotFound => return drop(shared.expelled.send_replace(Some(reason.to_owned()))),
         Code::FailedPrecondition => None,
         code if code == Code::PermissionDenied || is_of_tls(status) => Some(
-            "The two nodes differ in --tls, or in the cluster's secret. If all nodes refuse this one, check its \
+            "The two nodes may differ in --tls, or in the cluster's secret. If all nodes refuse this one, check its \
              --cluster-secret, and the secret in its node.json",
         ),
         _ => return,

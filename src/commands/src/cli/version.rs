@@ -50,7 +50,7 @@ pub(super) async fn at(
         )));
     }
     let created_ms = client.describe_table(table).await?.created_ms;
-    // A stream that began later than its table, or is trimmed, has passed the check above. So the table existed at that time.
+    // If `complete_from_ms` is set, the check above has shown that the table existed at that time.
     let may_precede_table = complete_from_ms == 0 && at_ms < created_ms;
     if may_precede_table && !has_change_until(output, client, &stream_arn, at_ms).await? {
         // The clocks of two nodes may differ a little.

@@ -208,7 +208,9 @@ impl Reconciler {
     /// Returns `false` if that must be tried again.
     async fn start(&mut self, partition: &Partition) -> Result<bool, String> {
         let started = launch::start_replica(&self.node, &self.catalog, partition, self.timing).await;
-        let launch = started.map_err(|error| does_not_start(partition.group, &error))?;
+        let advice = "Check the disk, and see \"Corruption\" in docs/recovery.md";
+        let launch =
+            started.map_err(|error| format!("{}. {advice}", does_not_start(partition.group, &error)))?;
         if let Launch::NeedsItems = launch {
             // That may take hours, and the node's other replicas must not wait for it.
             self.add_job([partition.group].into(), launch::rebuild(self.node.clone(), partition.group));
@@ -303,9 +305,7 @@ impl Reconciler {
 }
 
 fn does_not_start(group: GroupId, error: &io::Error) -> String {
-    format!(
-        "replica {group} does not start: {error}. Check the disk. If files are damaged, see \"Corruption\" in docs/recovery.md"
-    )
+    format!("replica {group} does not start: {error}")
 }
 
 /// Waits until one of these replicas has applied its seal.

@@ -195,7 +195,7 @@ async fn locate(search: &StreamSearch, selection: &Selection, hash: Option<u64>)
             &format!("has all changes only from {since}Z on: earlier ones are trimmed, or were not recorded"),
         ));
     }
-    // A stream that began later than its table, or is trimmed, has passed the check above. So the table existed at that time.
+    // If `complete_from_ms` is set, the check above has shown that the table existed at that time.
     let may_precede_table = extent.complete_from_ms == 0 && from_ms < created_ms;
     if selects_all && may_precede_table && !has_change_before(search, from_ms).await? {
         // The clocks of two nodes may differ a little.

@@ -164,7 +164,7 @@ fn verdict(passes: &Passes) -> Option<String> {
         (
             found.len() as u64,
             format!(
-                "it has found {}: the nodes' logs name each, and `watertable cluster status` shows whether the repair has ended",
+                "it has found {}: see the logs of their nodes. `watertable cluster status` shows whether the repair has ended",
                 found.join(" and ")
             ),
         ),
