@@ -271,6 +271,8 @@ async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
     cluster.nodes[2].signal_stop();
     assert!(cluster.nodes[2].stopped().await.success());
     let fjall = cluster.nodes[2].data.join("items/fjall");
+    // Parity could restore files as small as these.
+    fs::remove_dir_all(fjall.join("parity")).expect("the store has parity");
     let mut damaged = 0;
     let mut folders = vec![fjall.clone()];
     while let Some(folder) = folders.pop() {

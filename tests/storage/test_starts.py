@@ -7,6 +7,7 @@ import struct
 import pytest
 from damage import (
     PAGE_BYTES,
+    BadDisk,
     find_in_log,
     flip_bit,
     item_file,
@@ -142,6 +143,19 @@ def test_a_node_starts_on_a_flipped_bit_in_the_first_entry_of_a_group(tmp_path, 
     with node:
         assert node.scan("orders", ConsistentRead=True) == WRITTEN
         put_all(node, "orders", WRITTEN)
+
+
+@pytest.mark.parametrize("pattern", ["version", "keyspaces/1/current", "keyspaces/1/v*", "keyspaces/*/tables/*"])
+def test_a_sector_that_a_start_cannot_read_is_restored(tmp_path, pattern):
+    node = stopped_node(tmp_path)
+    file = max(node.data.glob(f"items/fjall/{pattern}"))
+    # In a table, this byte is in the trailer.
+    BadDisk(node).spoil_sector(file, max(0, file.stat().st_size - 20))
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+        node.run("cluster", "scrub")
+    assert not quarantined(node)
+    assert "restored a" in node.log()
 
 
 def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):

@@ -33,7 +33,9 @@ use lsm_tree::{
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::{
-    files::{KEYSPACES, VERSION, check_file, checksums_in, children, current_list, parse_pointer},
+    files::{
+        KEYSPACES, VERSION, check_file, checksums_in, children, current_list, parse_pointer, replace_file,
+    },
     parity::Record,
 };
 
@@ -157,7 +159,7 @@ impl Corrector<'_> {
     fn restore_sectors(&mut self, path: &Path, checksums: &HashSet<u128>) -> io::Result<()> {
         let record = Record::load(self.store, path).filter(|record| checksums.contains(&record.checksum));
         let Some(record) = record else { return Ok(()) };
-        self.has_changed_files |= record.restore(path)?;
+        self.has_changed_files |= record.restore(self.store, path)?;
         Ok(())
     }
 
@@ -249,9 +251,7 @@ impl Corrector<'_> {
 
     /// Replaces the content of a damaged file that is smaller than a sector.
     fn overwrite(&mut self, path: &Path, content: &[u8]) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).truncate(true).open(path)?;
-        file.write_all_at(content, 0)?;
-        file.sync_all()?;
+        replace_file(self.store, path, |file| file.write_all(content))?;
         self.has_changed_files = true;
         tracing::warn!(file = %path.display(), "restored a file of the item store; check the disk");
         Ok(())

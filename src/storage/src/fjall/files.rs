@@ -7,7 +7,7 @@
 use std::{
     collections::HashSet,
     fs::{self, File},
-    io::{self, Read},
+    io::{self, BufWriter, Read, Write},
     path::{Path, PathBuf},
 };
 
@@ -63,6 +63,22 @@ fn create_whole(path: &Path, create: impl FnOnce(&Path) -> Result<(), Error>) ->
     create(&fresh)?;
     let renamed = sync_tree(&fresh).and_then(|()| fs::rename(&fresh, path));
     renamed.and_then(|()| sync_names(path)).map_err(io("create its files"))
+}
+
+/// Gives a file of the store the content that `write` produces, durably and whole or not at all. The content goes into a new file,
+/// because a bad sector may stay bad when it is written.
+pub(super) fn replace_file(
+    store: &Path,
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    // fjall ignores a leftover in this place, and the next replacement overwrites it.
+    let fresh = store.join("replacement");
+    let mut copy = BufWriter::new(File::create(&fresh)?);
+    write(&mut copy)?;
+    copy.into_inner()?.sync_all()?;
+    fs::rename(&fresh, path)?;
+    sync_names(path)
 }
 
 fn sync_tree(path: &Path) -> io::Result<()> {

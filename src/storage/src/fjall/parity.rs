@@ -18,7 +18,8 @@
 pub(super) mod writer;
 
 use std::{
-    fs::{self, File, OpenOptions},
+    collections::BTreeMap,
+    fs::{self, File},
     io,
     ops::Range,
     os::unix::fs::FileExt,
@@ -28,7 +29,8 @@ use std::{
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::files::{ListedFile, check_file};
+use super::files::{ListedFile, check_file, replace_file};
+use crate::error::Damage;
 
 const FOLDER: &str = "parity";
 const SECTOR_BYTES: usize = 4096;
@@ -69,7 +71,7 @@ impl Record {
             sector_checksums: Vec::new(),
         };
         for number in 0..sector_count(&record.covered) {
-            let sector = record.read_sector(&file, number)?;
+            let sector = record.read_sector(&file, record.offset_of(number))?;
             record.sector_checksums.push(xxh3_64(&sector));
             xor(&mut record.parities[number % GROUPS], &sector);
         }
@@ -106,52 +108,69 @@ impl Record {
         bytes
     }
 
-    /// The offset and the length of a covered sector. The last sector of a file may be short.
-    fn place_of(&self, number: usize) -> (u64, usize) {
-        let offset = self.covered.start + (number * SECTOR_BYTES) as u64;
-        let length = (self.covered.end - offset).min(SECTOR_BYTES as u64);
-        (offset, length as usize)
+    /// The offset of a covered sector.
+    fn offset_of(&self, number: usize) -> u64 {
+        self.covered.start + (number * SECTOR_BYTES) as u64
+    }
+
+    /// The last sector of a file may be short.
+    fn length_at(&self, offset: u64) -> usize {
+        (self.covered.end - offset).min(SECTOR_BYTES as u64) as usize
     }
 
     /// A short sector is filled up with zeros.
-    fn read_sector(&self, file: &File, number: usize) -> io::Result<Sector> {
-        let (offset, length) = self.place_of(number);
+    fn read_sector(&self, file: &File, offset: u64) -> io::Result<Sector> {
         let mut sector = [0; SECTOR_BYTES];
-        file.read_exact_at(&mut sector[..length], offset)?;
+        file.read_exact_at(&mut sector[..self.length_at(offset)], offset)?;
         Ok(sector)
     }
 
-    /// Writes the lost sectors of the file again, as far as the parity allows. Returns whether it has changed the file.
-    pub(super) fn restore(&self, path: &Path) -> io::Result<bool> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let rebuilt: Vec<_> =
+    /// Restores the lost sectors of a file of the store, as far as the parity allows. Returns whether it has changed the file.
+    pub(super) fn restore(&self, store: &Path, path: &Path) -> io::Result<bool> {
+        let file = File::open(path)?;
+        let rebuilt: BTreeMap<u64, Sector> =
             (0..GROUPS).filter_map(|group| self.rebuild_lost_sector(&file, group)).collect();
         // The record may have been computed from a byte that was wrong then, and has been corrected since.
         if rebuilt.is_empty() || check_file(path, self.checksum).is_ok() {
             return Ok(false);
         }
-        for (number, sector) in rebuilt {
-            let (offset, length) = self.place_of(number);
-            file.write_all_at(&sector[..length], offset)?;
-            file.sync_all()?;
+        replace_file(store, path, |copy| {
+            for offset in (0..self.covered.end).step_by(SECTOR_BYTES) {
+                let sector = match rebuilt.get(&offset) {
+                    Some(sector) => *sector,
+                    None => self.read_unless_lost(&file, offset)?,
+                };
+                copy.write_all(&sector[..self.length_at(offset)])?;
+            }
+            Ok(())
+        })?;
+        for offset in rebuilt.keys() {
             tracing::warn!(file = %path.display(), offset, "restored a sector of the item store; check the disk");
         }
         Ok(true)
     }
 
-    /// The number and the original content of a group's lost sector. `None`: the group has lost no sector, or more than one.
-    fn rebuild_lost_sector(&self, file: &File, group: usize) -> Option<(usize, Sector)> {
+    /// A sector that cannot be read gives zeros. These fail the checksums of their blocks, so the damage stays known.
+    fn read_unless_lost(&self, file: &File, offset: u64) -> io::Result<Sector> {
+        match self.read_sector(file, offset) {
+            Err(error) if Damage::explains_read(&error) => Ok([0; SECTOR_BYTES]),
+            read => read,
+        }
+    }
+
+    /// The offset and the original content of a group's lost sector. `None`: the group has lost no sector, or more than one.
+    fn rebuild_lost_sector(&self, file: &File, group: usize) -> Option<(u64, Sector)> {
         let mut rebuilt = self.parities[group].map(|byte| !byte);
         let mut lost = Vec::new();
         for number in (group..self.sector_checksums.len()).step_by(GROUPS) {
-            match self.read_sector(file, number) {
+            match self.read_sector(file, self.offset_of(number)) {
                 Ok(sector) if xxh3_64(&sector) == self.sector_checksums[number] => xor(&mut rebuilt, &sector),
                 Ok(_) | Err(_) => lost.push(number),
             }
         }
         let [number] = lost[..] else { return None };
         assert_eq!(xxh3_64(&rebuilt), self.sector_checksums[number], "the parity is of these sectors");
-        Some((number, rebuilt))
+        Some((self.offset_of(number), rebuilt))
     }
 }
 
@@ -185,7 +204,7 @@ mod tests {
         }
         fs::write(&path, &damaged).unwrap();
 
-        Record::load(store.path(), &path).unwrap().restore(&path).unwrap();
+        Record::load(store.path(), &path).unwrap().restore(store.path(), &path).unwrap();
         let found = fs::read(&path).unwrap();
         assert!(found == intact || found == damaged);
         found == intact
