@@ -25,7 +25,7 @@ pub(super) struct Deliveries {
 }
 
 pub(super) async fn check(client: &Client, now_ms: u64) -> Deliveries {
-    let (triggers, consumers) = tokio::join!(of_triggers(client, now_ms), client.list_consumers(None));
+    let (triggers, consumers) = tokio::join!(of_triggers(client, now_ms), sinks::list_consumers(client));
     let sinks = sinks::among(consumers.as_deref().unwrap_or_default(), now_ms);
     let consumers = consumers.map(|consumers| consumers.iter().filter_map(of_consumer).collect());
     let or_unchecked =

@@ -1,9 +1,10 @@
 //! What `cluster status` says of sinks. A sink has a consumer for each table, and stores a report with each.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
-use watertable_client::Consumer;
+use tokio::time::{Instant, sleep};
+use watertable_client::{Client, Consumer};
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
 use crate::cli::{
@@ -18,6 +19,10 @@ const LAG_MS_MAX: u64 = 5 * 60 * 1000;
 /// How the last report of a sink begins if the sink has ended with an error.
 const STOPPED: &str = "it has stopped: ";
 
+/// How long a sink may take to join its consumers again, and the pause between two listings meanwhile.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(1);
+const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The sink of one table.
 pub(super) struct Sink {
     table: String,
@@ -27,6 +32,24 @@ pub(super) struct Sink {
     /// The age of the oldest change that the destination may lack, ms. `None`: it is not known at the moment.
     lag_ms: Option<u64>,
     problem: String,
+}
+
+/// Lists all consumers. A running sink leaves its consumers for each retry of its failure table, so this waits briefly for a sink
+/// that seems not to run.
+pub(super) async fn list_consumers(client: &Client) -> Result<Vec<Consumer>, watertable_client::Error> {
+    let deadline = Instant::now() + REJOIN_TIMEOUT;
+    loop {
+        let consumers = client.list_consumers(None).await?;
+        if Instant::now() >= deadline || !consumers.iter().any(may_be_rejoining) {
+            return Ok(consumers);
+        }
+        sleep(REJOIN_POLL_INTERVAL).await;
+    }
+}
+
+/// Whether a consumer is that of a sink, has no member, and has no report that explains why.
+fn may_be_rejoining(consumer: &Consumer) -> bool {
+    consumer.members.is_empty() && consumer.sink.as_ref().is_some_and(|report| report.problem.is_empty())
 }
 
 /// The sinks among some consumers.
@@ -124,6 +147,20 @@ mod tests {
     use watertable_wire::rpc::wire::v1::SinkReport;
 
     use super::*;
+
+    #[test]
+    fn only_a_sink_without_members_and_without_a_problem_is_waited_for() {
+        let reporting = |problem: &str| {
+            let report = SinkReport { problem: problem.to_owned(), ..SinkReport::default() };
+            Consumer { sink: Some(report), ..Consumer::default() }
+        };
+        let mut joined = reporting("");
+        joined.members.resize_with(1, Default::default);
+        assert!(may_be_rejoining(&reporting("")));
+        assert!(!may_be_rejoining(&reporting("the destination is down")));
+        assert!(!may_be_rejoining(&joined));
+        assert!(!may_be_rejoining(&Consumer::default()));
+    }
 
     #[test]
     fn the_lag_is_that_of_the_destination_and_not_only_that_of_the_consumer() {
