@@ -224,7 +224,7 @@ struct PeerState {
     calls: Calls,
     /// The same for the link, which is preferred.
     linked_calls: Calls,
-    /// Why it last refused this node, and when that was logged. Kept so that not every attempt is logged.
+    /// The error of the last connection attempt that the peer rejected, and when that error was logged. This limits the rate of warnings.
     refusal: Option<(String, Instant)>,
 }
 

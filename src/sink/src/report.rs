@@ -73,12 +73,13 @@ impl<'a> Reporter<'a> {
     /// Reports for ever.
     pub(crate) async fn run(&self) -> std::convert::Infallible {
         let mut status = self.status.subscribe();
-        // A sink that waits has left its consumers. Without a report, it would seem not to run. So both turns are reported at once.
+        // A sink that waits has left its consumers. Without a report, it would seem not to run. So the beginning and the end of a
+        // wait are reported at once.
         let mut awaited = Phase::Waiting;
         loop {
-            let has_turned =
+            let has_changed =
                 timeout(INTERVAL, status.wait_for(|status| status.phase == awaited)).await.is_ok();
-            if has_turned {
+            if has_changed {
                 awaited = if awaited == Phase::Waiting { Phase::Following } else { Phase::Waiting };
             }
             self.report(None).await;
