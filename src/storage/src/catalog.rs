@@ -11,8 +11,16 @@ use bytes::Bytes;
 use watertable_encryption::Encryption;
 
 use super::{
-    Error, batch::Writes, directory::DirectoryLock, disk::Disk, error::catch_damage, memory::Memory,
-    redb::Redb, rounds::Rounds, sled::Sled, space::FreeBytes,
+    Error,
+    batch::Writes,
+    directory::DirectoryLock,
+    disk::Disk,
+    error::catch_damage,
+    memory::Memory,
+    redb::{Purpose, Redb},
+    rounds::Rounds,
+    sled::Sled,
+    space::FreeBytes,
 };
 
 /// The catalog is read only when the node starts, and sled takes several times what it is allowed.
@@ -43,8 +51,13 @@ impl CatalogStore {
         let disk: Arc<dyn Disk> = match encryption {
             None => Arc::new(Sled::open(&path.join("sled"), CACHE_BYTES, lock)?),
             Some(encryption) => {
-                let redb =
-                    Redb::open(&path.join("redb"), CACHE_BYTES, encryption, "catalog", FreeBytes::of(path))?;
+                let redb = Redb::open(
+                    &path.join("redb"),
+                    CACHE_BYTES,
+                    encryption,
+                    Purpose::Catalog,
+                    FreeBytes::of(path),
+                )?;
                 Arc::new(Rounds::new(redb, lock)?)
             }
         };

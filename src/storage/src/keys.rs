@@ -32,6 +32,8 @@ const EMPTYING: u8 = b'x';
 pub(super) const GARBAGE: &[u8] = b"z";
 /// The stored key of the holes.
 pub(super) const HOLES: &[u8] = b"h";
+/// The states, the marks and the count of garbage have this stored key or a higher one.
+pub(super) const FIRST_AFTER_ITEMS: &[u8] = &[STATE];
 
 const SEPARATOR_BEFORE_ITEMS: &[u8] = b"h~";
 const SEPARATOR_AFTER_ITEMS: &[u8] = b"j";

@@ -29,7 +29,7 @@ use super::fjall::{
     Fjall,
     correction::{correct_store, restore_store},
 };
-use super::redb::Redb;
+use super::redb::{Purpose, Redb};
 use super::rounds::Rounds;
 use super::sled::Sled;
 use super::space::FreeBytes;
@@ -161,7 +161,7 @@ impl EngineSettings {
             }
             Engine::Redb => {
                 let encryption = self.encryption.as_ref().ok_or(Error::NoKey)?;
-                let redb = Redb::open(directory, self.cache_bytes, encryption, "items", free_bytes)?;
+                let redb = Redb::open(directory, self.cache_bytes, encryption, Purpose::Items, free_bytes)?;
                 Box::new(Rounds::new(redb, lock)?)
             }
             Engine::Sled => Box::new(Sled::open(directory, self.cache_bytes, lock)?),

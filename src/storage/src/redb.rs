@@ -4,10 +4,11 @@
 //! What is deleted makes room for what comes, but does not shrink the file. So after large removals the store moves into a
 //! copy (`redb_copy`). If the disk has no room for one, the file is compacted in place, and reads wait for that.
 //!
-//! After a failed read or write, redb refuses everything until it is opened again.
+//! After a failed read or write, redb refuses everything until it is opened again. The blocks that it needs for that have `spare` copies.
 
 pub(super) mod copy;
 pub(super) mod sealed;
+mod spare;
 
 use std::borrow::Cow;
 use std::fs::{self, File, OpenOptions};
@@ -34,6 +35,7 @@ use watertable_encryption::Encryption;
 use self::{
     copy::{FileCopy, Temporary},
     sealed::Sealed,
+    spare::{Spare, Watched},
 };
 use super::{
     Error, Reclaimed, Trouble,
@@ -72,6 +74,23 @@ const FREE_BYTES_MIN: u64 = 512 * MIB;
 const VIEWS_WAIT: Duration = Duration::from_millis(1);
 const VIEWS_WAITS_MAX: u32 = 50;
 
+/// What a store holds.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Purpose {
+    Items,
+    Catalog,
+}
+
+impl Purpose {
+    /// The name from which the store's keys are derived.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Items => "items",
+            Self::Catalog => "catalog",
+        }
+    }
+}
+
 /// An open redb.
 pub(super) struct Redb {
     /// As of the last round.
@@ -92,6 +111,8 @@ struct Settings {
     free_bytes: FreeBytes,
     /// Whether a read has failed since the file was opened. Shared with the views.
     has_failed_read: Arc<AtomicBool>,
+    /// Only a store of items has spare blocks. A start needs the whole catalog.
+    spare: Option<Arc<Spare>>,
 }
 
 struct Writer {
@@ -108,6 +129,15 @@ impl Settings {
         Sealed::new(below, self.encryption.clone(), self.store)
     }
 
+    fn backend(&self, file: File) -> Sealed<Watched<FileBackend>> {
+        self.sealed(Watched { file: FileBackend::new(file), spare: self.spare.clone() })
+    }
+
+    /// Must follow every commit to the store's file, before the commit counts as durable.
+    fn update_spare(&self) -> io::Result<()> {
+        self.spare.as_ref().map_or(Ok(()), |spare| spare.update(self))
+    }
+
     fn database(&self, sealed: Sealed<impl StorageBackend>) -> Result<Database, ::redb::Error> {
         let cache_bytes = usize::try_from(self.cache_bytes).unwrap_or(usize::MAX);
         let database = Database::builder().set_cache_size(cache_bytes).create_with_backend(sealed)?;
@@ -119,7 +149,7 @@ impl Settings {
     fn existing(&self) -> Result<Database, ::redb::Error> {
         let path = self.directory.join(WHOLE);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
-        let sealed = self.sealed(FileBackend::new(file));
+        let sealed = self.backend(file);
         if sealed.len().is_ok_and(|length| length == 0) {
             // redb would take it for a new one.
             return Err(::redb::Error::Corrupted(format!("{} is cut off", path.display())));
@@ -131,7 +161,7 @@ impl Settings {
     fn fresh(&self) -> Result<(Database, Temporary), ::redb::Error> {
         let path = Temporary(self.directory.join(FRESH));
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path.0)?;
-        Ok((self.database(self.sealed(FileBackend::new(file)))?, path))
+        Ok((self.database(self.backend(file))?, path))
     }
 
     fn write(&self, database: &Database, round: &Runs) -> Result<(), ::redb::Error> {
@@ -183,12 +213,12 @@ impl Settings {
 }
 
 impl Redb {
-    /// Opens or creates the store in `path`; its keys are derived from the name `store`.
+    /// Opens or creates the store in `path`.
     pub(crate) fn open(
         path: &Path,
         cache_bytes: u64,
         encryption: &Encryption,
-        store: &'static str,
+        purpose: Purpose,
         free_bytes: FreeBytes,
     ) -> Result<Self, Error> {
         let (directory, encryption) = (path.to_owned(), encryption.clone());
@@ -196,9 +226,10 @@ impl Redb {
             directory,
             cache_bytes,
             encryption,
-            store,
+            store: purpose.name(),
             free_bytes,
             has_failed_read: Arc::default(),
+            spare: (purpose == Purpose::Items).then(Arc::default),
         };
         let opened = || -> Result<Self, ::redb::Error> {
             fs::create_dir_all(path)?;
@@ -211,6 +242,7 @@ impl Redb {
                 fs::rename(&fresh.0, whole)?;
                 database
             };
+            settings.update_spare()?;
             sync_names(path)?;
             Self::over(database, settings)
         };
@@ -247,6 +279,7 @@ impl Redb {
         writer.copy = None;
         let reopened = self.settings.existing().and_then(|database| {
             writer.database = Arc::new(database);
+            self.settings.update_spare()?;
             self.publish(&writer.database)
         });
         if let Err(error) = reopened {
@@ -262,6 +295,7 @@ impl Redb {
             return Err(::redb::Error::PreviousIo);
         }
         self.settings.write(&writer.database, round)?;
+        self.settings.update_spare()?;
         self.publish(&writer.database)?;
         if let Some(copy) = &writer.copy
             && let Err(error) = self.settings.write(&copy.database, round)
@@ -328,9 +362,12 @@ impl Redb {
         let directory = renamed.map_err(|source| Error::Io { doing: "copy items", source })?;
         let replaced = std::mem::replace(&mut writer.database, Arc::new(copy.database));
         writer.replaced = Some((replaced, copy.garbage_bytes));
+        if let Some(spare) = &self.settings.spare {
+            spare.forget_blocks();
+        }
         // No round may be stored before the new name is durable.
-        let published =
-            directory.sync_all().map_err(Into::into).and_then(|()| self.publish(&writer.database));
+        let synced = directory.sync_all().and_then(|()| self.settings.update_spare());
+        let published = synced.map_err(Into::into).and_then(|()| self.publish(&writer.database));
         published.map_err(|error| self.fatal("copy items", error))?;
         Ok(Reclaimed::Partly)
     }
@@ -359,11 +396,20 @@ impl Redb {
             let database = Arc::get_mut(&mut writer.database).expect("all views are closed");
             database.compact(CompactionMode::Balanced)?;
             self.settings.write(database, &Runs::default())?; // so that it opens quickly again
+            self.settings.update_spare()?;
             RedbView::new(&writer.database, &self.settings)
         };
         *current = compact().map_err(|error| self.fatal("compact its file", error))?;
         writer.starved = None;
         Ok(Reclaimed::Done(garbage_bytes))
+    }
+}
+
+impl Drop for Redb {
+    fn drop(&mut self) {
+        if let Some(spare) = &self.settings.spare {
+            spare.refuse_further_writes();
+        }
     }
 }
 

@@ -75,6 +75,7 @@ impl Disk {
             store: "test",
             free_bytes,
             has_failed_read: Arc::default(),
+            spare: None,
         };
         let database = settings.database(settings.sealed(self.clone()));
         database.and_then(|database| Redb::over(database, settings)).map_err(failed("open"))

@@ -22,7 +22,7 @@ use super::{
     directory::DirectoryLock,
     disk::Disk,
     fjall::{Fjall, writeback::FREE_BYTES_MIN},
-    redb::Redb,
+    redb::{Purpose, Redb},
     rounds::Rounds,
     space::FreeBytes,
     store::Store,
@@ -104,7 +104,7 @@ fn open_with_space(engine: Engine, path: &Path) -> (Store, Arc<AtomicU64>) {
     let disk: Box<dyn Disk> = if engine == Engine::Fjall {
         Box::new(Rounds::new(Fjall::open(&path, CACHE_BYTES, free_bytes).unwrap(), lock).unwrap())
     } else {
-        let redb = Redb::open(&path, CACHE_BYTES, &encryption(), "items", free_bytes).unwrap();
+        let redb = Redb::open(&path, CACHE_BYTES, &encryption(), Purpose::Items, free_bytes).unwrap();
         Box::new(Rounds::new(redb, lock).unwrap())
     };
     let store = Store::open(disk, None, Watch::default()).unwrap();

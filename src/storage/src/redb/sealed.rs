@@ -24,11 +24,13 @@ use watertable_encryption::{Encryption, Sealer};
 
 use crate::batch::SCALE;
 
-const PAGE: u64 = 4096;
+pub(super) const PAGE: u64 = 4096;
 const SEAL: u64 = 32;
 /// Pages in an extent, without that of their seals.
 const EXTENT: u64 = PAGE / SEAL;
 const _: () = assert!(Sealer::OVERHEAD_BYTES as u64 <= SEAL);
+/// Where redb's first page is in the file.
+pub(super) const HEADER_OFFSET: u64 = page_offset(0);
 /// How many extents are in memory at most: 10 MiB, for 1 GiB of the file.
 const EXTENTS_MAX: usize = 2048 / SCALE;
 /// The file is synced whenever this much has been written. The disk would else get a whole round at once, and syncs of the
@@ -173,11 +175,15 @@ impl<B: StorageBackend> Sealed<B> {
 }
 
 /// Where an extent is in the file. It begins with its seals.
-fn extent_offset(extent: u64) -> u64 {
+pub(super) const fn extent_offset(extent: u64) -> u64 {
     extent * (EXTENT + 1) * PAGE
 }
 
-fn page_offset(page: u64) -> u64 {
+pub(super) fn is_block_of_seals(offset: u64) -> bool {
+    offset.is_multiple_of(extent_offset(1))
+}
+
+const fn page_offset(page: u64) -> u64 {
     extent_offset(page / EXTENT) + (page % EXTENT + 1) * PAGE
 }
 

@@ -1,0 +1,183 @@
+//! Spare copies of the blocks that a start reads, so that a lost sector does not keep the encrypted store from opening.
+//!
+//! A start needs redb's header, its own trees, the root of the items, and the pages with the partitions' states. redb moves most of
+//! these pages with each commit. So after each commit, a `rehearsal` of a start finds out which blocks of the file they are in.
+//! The file `spare` gets a copy of each such block, still encrypted:
+//!
+//! | bytes     | field                                      |
+//! |-----------|--------------------------------------------|
+//! | 4104 each | a block's offset (8 bytes), and the block  |
+//! | 16        | the XXH3 of the file up to here            |
+//!
+//! Numbers are little-endian.
+//!
+//! Invariant: once a round has succeeded, the file `spare` is of that round or a later one, or the file is missing or damaged. So a
+//! `restoration` never takes the store back before a round on which the log relies.
+
+mod rehearsal;
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::FileExt,
+    path::Path,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use ::redb::{BackendError, StorageBackend};
+use bytes::{BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_128;
+
+use self::rehearsal::{Depth, rehearse};
+use super::{Settings, WHOLE, sealed};
+use crate::{Error, error::io};
+
+const FILE: &str = "spare";
+const BLOCK_BYTES: usize = sealed::PAGE as usize;
+/// A start reads about this much of a store of half a terabyte. A store whose start reads more has no spare copies.
+const BLOCKS_MAX: usize = 64 * 1024 * 1024 / BLOCK_BYTES;
+/// The seals of this many extents have spare copies, even if a start does not read them. A lost block of seals makes 128 pages
+/// unreadable. In a small store that is so large a part that the losses of three replicas would overlap.
+const SEALED_EXTENTS: u64 = 128;
+
+/// Blocks of the store's file, by their offsets.
+type Blocks = BTreeMap<u64, Bytes>;
+
+/// Keeps the file `spare` of an open store up to date.
+#[derive(Debug, Default)]
+pub(super) struct Spare {
+    /// The spare blocks that redb has not written since they were copied. The next rehearsal reads them from here, so that damage to
+    /// the store's file does not spread to the copies.
+    unchanged: Mutex<Blocks>,
+    is_store_closing: AtomicBool,
+    has_last_update_failed: AtomicBool,
+}
+
+impl Spare {
+    fn unchanged(&self) -> MutexGuard<'_, Blocks> {
+        self.unchanged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Copies the blocks of the last commit. No other commit may be under way.
+    ///
+    /// The store works without spare copies. So this fails only if it can neither replace nor delete the outdated ones.
+    pub(super) fn update(&self, settings: &Settings) -> io::Result<()> {
+        let Err(error) = self.copy_blocks(settings) else {
+            self.has_last_update_failed.store(false, Ordering::Release);
+            return Ok(());
+        };
+        if !self.has_last_update_failed.swap(true, Ordering::AcqRel) {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(error, "the item store has no spare copies of the blocks that a start needs");
+        }
+        match fs::remove_file(settings.directory.join(FILE)) {
+            Ok(()) => File::open(&settings.directory)?.sync_all(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn copy_blocks(&self, settings: &Settings) -> Result<(), Error> {
+        const DOING: &str = "copy spare blocks";
+        let unchanged = self.unchanged().clone();
+        let read = rehearse(settings, unchanged.clone(), Depth::Start)?;
+        let mut blocks = read.ok_or_else(|| io(DOING)(io::Error::other("a start reads too many blocks")))?;
+
+        let file = File::open(settings.directory.join(WHOLE)).map_err(io(DOING))?;
+        for offset in (0..SEALED_EXTENTS).map(sealed::extent_offset) {
+            // A block that cannot be read is damaged, or lies behind the end of the file.
+            let seals = unchanged.get(&offset).cloned().or_else(|| read_block(&file, offset).ok());
+            blocks.extend(seals.map(|seals| (offset, seals)));
+        }
+        save(&settings.directory, &blocks).map_err(io(DOING))?;
+        *self.unchanged() = blocks;
+        Ok(())
+    }
+
+    /// To be called when another file has taken the place of the store's file.
+    pub(super) fn forget_blocks(&self) {
+        self.unchanged().clear();
+    }
+
+    /// redb would commit once more as it closes, and the copies would then be outdated. This makes that commit fail.
+    /// Nothing is lost by that: the file is left as a crash would leave it, and opens as quickly.
+    pub(super) fn refuse_further_writes(&self) {
+        self.is_store_closing.store(true, Ordering::Release);
+    }
+
+    fn check_is_writable(&self) -> Result<(), BackendError> {
+        if self.is_store_closing.load(Ordering::Acquire) {
+            return Err(BackendError::Io(io::Error::other("the store is closed")));
+        }
+        Ok(())
+    }
+}
+
+fn read_block(file: &File, offset: u64) -> io::Result<Bytes> {
+    let mut block = vec![0; BLOCK_BYTES];
+    file.read_exact_at(&mut block, offset)?;
+    Ok(block.into())
+}
+
+/// Splits the offset of a read or a write into the offset of its block, and the offset within that block.
+fn locate(offset: u64, length: usize) -> (u64, usize) {
+    let within = (offset % sealed::PAGE) as usize;
+    assert!(within + length <= BLOCK_BYTES, "`Sealed` reads and writes one block at a time");
+    (offset - within as u64, within)
+}
+
+/// Overwrites the file in place, which takes only one sync. A crash meanwhile leaves a file that fails its checksum.
+fn save(directory: &Path, blocks: &Blocks) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    for (offset, block) in blocks {
+        bytes.put_u64_le(*offset);
+        bytes.put_slice(block);
+    }
+    bytes.put_u128_le(xxh3_128(&bytes));
+    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(directory.join(FILE))?;
+    file.write_all(&bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_data()
+}
+
+/// A file that tells its [`Spare`], if it has one, which blocks redb changes.
+#[derive(Debug)]
+pub(super) struct Watched<B> {
+    pub file: B,
+    pub spare: Option<Arc<Spare>>,
+}
+
+impl<B: StorageBackend> StorageBackend for Watched<B> {
+    fn len(&self) -> Result<u64, BackendError> {
+        self.file.len()
+    }
+
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        if let Some(spare) = &self.spare {
+            spare.check_is_writable()?;
+            spare.unchanged().retain(|offset, _| *offset < length);
+        }
+        self.file.set_len(length)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        self.file.sync_data()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.file.read(offset, out)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        if let Some(spare) = &self.spare {
+            spare.check_is_writable()?;
+            let (block_offset, _) = locate(offset, data.len());
+            spare.unchanged().remove(&block_offset);
+        }
+        self.file.write(offset, data)
+    }
+}
