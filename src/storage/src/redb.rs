@@ -147,6 +147,9 @@ impl Settings {
 
     /// The database in the store's file.
     fn existing(&self) -> Result<Database, ::redb::Error> {
+        if self.spare.is_some() {
+            spare::restore(self);
+        }
         let path = self.directory.join(WHOLE);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
         let sealed = self.backend(file);

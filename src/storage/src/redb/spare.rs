@@ -15,6 +15,7 @@
 //! `restoration` never takes the store back before a round on which the log relies.
 
 mod rehearsal;
+mod restoration;
 
 use std::{
     collections::BTreeMap,
@@ -29,10 +30,11 @@ use std::{
 };
 
 use ::redb::{BackendError, StorageBackend};
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::rehearsal::{Depth, rehearse};
+pub(super) use self::restoration::restore;
 use super::{Settings, WHOLE, sealed};
 use crate::{Error, error::io};
 
@@ -142,6 +144,21 @@ fn save(directory: &Path, blocks: &Blocks) -> io::Result<()> {
     file.write_all(&bytes)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_data()
+}
+
+/// The spare blocks of a store, unless their file is missing or damaged.
+fn load(directory: &Path) -> Option<Blocks> {
+    let bytes = Bytes::from(fs::read(directory.join(FILE)).ok()?);
+    let (entries, checksum) = bytes.split_last_chunk()?;
+    if xxh3_128(entries) != u128::from_le_bytes(*checksum) {
+        return None;
+    }
+    let mut blocks = Blocks::new();
+    for mut entry in entries.chunks_exact(size_of::<u64>() + BLOCK_BYTES) {
+        let offset = entry.get_u64_le();
+        blocks.insert(offset, bytes.slice_ref(entry));
+    }
+    Some(blocks)
 }
 
 /// A file that tells its [`Spare`], if it has one, which blocks redb changes.
