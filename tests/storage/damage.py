@@ -193,6 +193,8 @@ def remove_parity(node):
     """Makes damage last. Parity covers all of a test's small files, but only the ends of large ones."""
     for record in node.data.glob("items/fjall/parity/*"):
         record.unlink()
+    # An encrypted store has spare blocks instead.
+    (node.data / "items/redb/spare").unlink(missing_ok=True)
 
 
 def item_file(node):

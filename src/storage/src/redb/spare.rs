@@ -198,3 +198,7 @@ impl<B: StorageBackend> StorageBackend for Watched<B> {
         self.file.write(offset, data)
     }
 }
+
+#[cfg(test)]
+#[path = "spare_test.rs"]
+mod tests;

@@ -1,0 +1,177 @@
+//! The encrypted store opens after its file has lost a block.
+
+use std::{path::PathBuf, sync::Arc};
+
+use tempfile::TempDir;
+use watertable_core::model::id::GroupId;
+
+use super::*;
+use crate::{
+    Engine, Items,
+    contract::{ONE, batch, open_one, open_whole, text},
+};
+
+/// Each item has a leaf of two pages, so the items fill more than one extent.
+const ITEMS: usize = 70;
+const ITEM_BYTES: usize = 6000;
+/// These groups are written once. Their states fill several pages, which later commits do not move.
+const IDLE_GROUPS: std::ops::Range<u64> = 2..8;
+
+fn value(number: usize) -> String {
+    format!("{number:ITEM_BYTES$}")
+}
+
+fn idle_state() -> String {
+    "idle".repeat(500)
+}
+
+struct Fixture(TempDir);
+
+impl Fixture {
+    /// A closed store whose group `ONE` has the state "last".
+    fn new() -> Self {
+        let fixture = Self(tempfile::tempdir().unwrap());
+        let items = fixture.open();
+        for number in 0..ITEMS {
+            items.commit(batch(ONE, "first", &[(&number.to_string(), Some(&value(number)))])).unwrap();
+        }
+        for group in IDLE_GROUPS {
+            items.commit(batch(GroupId(group), &idle_state(), &[])).unwrap();
+        }
+        items.flush().unwrap();
+        set_state(&*items, "last");
+        fixture
+    }
+
+    fn open(&self) -> Arc<dyn Items> {
+        open_whole(Engine::Redb, self.0.path())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join("redb").join(name)
+    }
+
+    fn overwrite(&self, offset: u64, bytes: &[u8]) {
+        OpenOptions::new().write(true).open(self.path(WHOLE)).unwrap().write_all_at(bytes, offset).unwrap();
+    }
+
+    fn copy(&self) -> Self {
+        let copy = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(copy.path("")).unwrap();
+        for name in [WHOLE, FILE] {
+            fs::copy(self.path(name), copy.path(name)).unwrap();
+        }
+        copy
+    }
+
+    fn spare(&self) -> Blocks {
+        load(&self.path("")).unwrap()
+    }
+
+    /// Opens the store, and checks its states. Returns how many items cannot be read.
+    fn lost_items(&self, state: &'static str) -> usize {
+        let items = self.open();
+        assert_eq!(items.state(ONE).unwrap(), text(state));
+        for group in IDLE_GROUPS {
+            assert_eq!(items.state(GroupId(group)).unwrap(), Some(idle_state().into()));
+        }
+        let mut lost = 0;
+        for number in 0..ITEMS {
+            match items.get(number.to_string().as_bytes()) {
+                Ok(found) => assert_eq!(found, Some(value(number).into())),
+                Err(_) => lost += 1,
+            }
+        }
+        lost
+    }
+}
+
+fn set_state(items: &dyn Items, state: &str) {
+    items.commit(batch(ONE, state, &[])).unwrap();
+    items.flush().unwrap();
+}
+
+#[test]
+fn no_lost_block_costs_more_than_the_item_in_it() {
+    let intact = Fixture::new();
+    let content = fs::read(intact.path(WHOLE)).unwrap();
+    let spare = intact.spare();
+    assert!(spare.len() < 40, "{} blocks are copied", spare.len());
+    for (number, block) in content.chunks(BLOCK_BYTES).enumerate() {
+        if block.iter().all(|byte| *byte == 0) {
+            continue;
+        }
+        let offset = (number * BLOCK_BYTES) as u64;
+        let damaged = intact.copy();
+        damaged.overwrite(offset, &[0; BLOCK_BYTES]);
+        let allowed = usize::from(!spare.contains_key(&offset));
+        assert!(damaged.lost_items("last") <= allowed, "block {number}");
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_the_header_brings_back_no_earlier_commit() {
+    let intact = Fixture::new();
+    // The header's tenth byte says which of its two commits is the later one.
+    for within in [0, 9, 13, 20, 80, 200] {
+        let offset = sealed::HEADER_OFFSET + within;
+        let byte = fs::read(intact.path(WHOLE)).unwrap()[offset as usize];
+        let damaged = intact.copy();
+        damaged.overwrite(offset, &[byte ^ 1]);
+        assert_eq!(damaged.lost_items("last"), 0, "byte {within}");
+    }
+}
+
+#[test]
+fn the_header_and_its_seals_may_be_lost_together() {
+    let store = Fixture::new();
+    store.overwrite(0, &[0; 2 * BLOCK_BYTES]);
+    assert_eq!(store.lost_items("last"), 0);
+}
+
+/// A store with the state "newer" and the spare blocks of the state "last", as release 0.5 would leave it.
+fn with_outdated_spare() -> Fixture {
+    let store = Fixture::new();
+    let outdated = fs::read(store.path(FILE)).unwrap();
+    set_state(&*store.open(), "newer");
+    fs::write(store.path(FILE), outdated).unwrap();
+    store
+}
+
+#[test]
+fn outdated_spare_blocks_change_nothing() {
+    assert_eq!(with_outdated_spare().lost_items("newer"), 0);
+}
+
+#[test]
+fn an_outdated_header_is_not_restored_over_pages_that_were_used_again() {
+    let store = with_outdated_spare();
+    store.overwrite(sealed::HEADER_OFFSET, &[0; BLOCK_BYTES]);
+    let damaged = fs::read(store.path(WHOLE)).unwrap();
+    let aside = open_one(Engine::Redb, store.0.path()).unwrap().quarantined.expect("it does not open");
+    assert!(fs::read(aside.join(WHOLE)).unwrap() == damaged);
+}
+
+#[test]
+fn a_damaged_spare_file_is_ignored_and_written_again() {
+    let store = Fixture::new();
+    let mut spare = fs::read(store.path(FILE)).unwrap();
+    spare[100..200].fill(0xa5);
+    fs::write(store.path(FILE), spare).unwrap();
+    assert_eq!(store.lost_items("last"), 0);
+    assert!(store.spare().contains_key(&sealed::HEADER_OFFSET));
+}
+
+#[test]
+fn damage_in_an_open_store_does_not_reach_the_spare_blocks() {
+    let store = Fixture::new();
+    let items = store.open();
+    let pages = store.spare().into_keys().filter(|offset| !sealed::is_block_of_seals(*offset));
+    // redb has these pages in its cache, and so does not notice the damage.
+    for offset in pages.filter(|offset| *offset != sealed::HEADER_OFFSET) {
+        store.overwrite(offset, &[0; BLOCK_BYTES]);
+    }
+    set_state(&*items, "newer");
+    drop(items);
+    assert_eq!(store.lost_items("newer"), 0);
+}
