@@ -8,6 +8,7 @@ import pytest
 from damage import (
     PAGE_BYTES,
     BadDisk,
+    fill,
     find_in_log,
     flip_bit,
     item_file,
@@ -18,6 +19,7 @@ from damage import (
     stop,
     stopped,
     store_flags,
+    wait_for_copies,
     wait_for_witness,
     wait_until_well,
 )
@@ -158,6 +160,32 @@ def test_a_sector_that_a_start_cannot_read_is_restored(tmp_path, pattern):
     assert "restored a" in node.log()
 
 
+@pytest.mark.parametrize("block", [0, 1], ids=["seals", "header"])
+def test_a_sector_that_an_encrypted_start_cannot_read_is_restored(tmp_path, block):
+    node = stopped_node(tmp_path, *store_flags("encrypted", tmp_path))
+    BadDisk(node).spoil_sector(item_file(node), block * PAGE_BYTES + 20)
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+        node.run("cluster", "scrub")
+    assert not quarantined(node)
+    assert "restored a sector" in node.log()
+
+
+def test_three_encrypted_nodes_that_each_lose_a_block_of_their_start_keep_their_items(tmp_path):
+    with cluster(tmp_path / "nodes", *store_flags("encrypted", tmp_path)) as nodes:
+        written = fill(nodes, "orders")
+        with stopped(*nodes):
+            # The first block has the seals of 128 pages, and the second is the header.
+            for node, block in zip(nodes, [0, 1, 1], strict=True):
+                with item_file(node).open("r+b") as file:
+                    os.pwrite(file.fileno(), bytes(PAGE_BYTES), block * PAGE_BYTES)
+        for node in nodes:
+            assert not quarantined(node)
+        wait_until_well(nodes[0])
+        nodes[0].run("cluster", "scrub")
+        wait_for_copies(nodes, "orders", written)
+
+
 def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):
     node = stopped_node(tmp_path)
     file = item_file(node)
@@ -169,7 +197,7 @@ def test_a_store_with_an_empty_table_file_is_quarantined(tmp_path):
     assert f"tables/{file.name} is empty" in node.log()
 
 
-@pytest.mark.parametrize("name", ["generation.json", "unconfirmed.json"])
+@pytest.mark.parametrize("name", ["generation.json", "generation.spare.json", "unconfirmed.json"])
 def test_a_node_starts_on_a_damaged_note_of_its_own(tmp_path, name):
     with cluster(tmp_path / "nodes") as nodes:
         nodes[0].create(WRITTEN, TableName="orders")
@@ -183,6 +211,20 @@ def test_a_node_starts_on_a_damaged_note_of_its_own(tmp_path, name):
             until("the file is written again", lambda: file.read_text() != "x")
         assert f"{name} is damaged" in node.log()
         assert node.scan("orders", ConsistentRead=True) == WRITTEN
+
+
+def test_a_generation_that_damage_has_lowered_is_not_taken_for_an_old_copy(tmp_path):
+    with cluster(tmp_path / "nodes") as nodes:
+        node = nodes[-1]
+        file = node.data / "generation.json"
+        # A node that is ready has told the others the generation that it started with.
+        for generation in [1, 2]:
+            until("the generation rises", lambda least=generation: file.exists() and int(file.read_text()) >= least)
+            with stopped(node):
+                pass
+        with stopped(node):
+            file.write_text("0")
+        wait_until_well(node)
 
 
 def test_a_node_with_a_wrong_secret_names_its_file(tmp_path):

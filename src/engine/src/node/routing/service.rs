@@ -148,7 +148,7 @@ impl PeerService {
             return Err(Status::not_found(format!(
                 "node {from} was started on an old copy of its data directory, and could undo acknowledged writes. Start it \
                  on the directory that it last ran on. If that is lost, let it join with an empty one, and run `watertable \
-                 cluster remove {from}`. A wrong digit in its generation.json has the same effect, and the same remedy"
+                 cluster remove {from}`"
             )));
         }
         Ok(from)
