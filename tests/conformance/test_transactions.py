@@ -1,6 +1,8 @@
 """Transactions: TransactWriteItems and TransactGetItems, their refusals, cancellations, tokens and capacity."""
 
 import concurrent.futures
+import random
+import time
 
 import pytest
 
@@ -11,6 +13,7 @@ MISMATCH = "IdempotentParameterMismatchException"
 DETECTED = "1 validation error detected: "
 FAILED = "failed to satisfy constraint: Member must "
 DOUBLE = "Transaction request cannot include multiple operations on one item"
+CONFLICT_ATTEMPTS = 12
 
 
 def put(table, item, **more):
@@ -234,23 +237,33 @@ def test_transfers_keep_their_sum(hash_table):
     accounts = [hash_table.key() for _ in range(4)]
     write(hash_table, *(put(hash_table, key | {"n": 100}) for key in accounts))
 
-    def move(number):
-        one, two = accounts[number % 4], accounts[(number + 1 + number // 4 % 3) % 4]
-        actions = [update(hash_table, one, "ADD n :n", {":n": -1}), update(hash_table, two, "ADD n :n", {":n": 1})]
-        try:
-            write(hash_table, *actions)
-        except hash_table.db.exceptions.TransactionCanceledException as error:
-            assert "TransactionConflict" in str(error)
-        try:
-            assert sum(account["n"] for account in read(hash_table, *accounts)) == 400
-            return 1
-        except hash_table.db.exceptions.TransactionCanceledException as error:
-            assert "TransactionConflict" in str(error)
-            return 0
+    # How often a transaction conflicts depends on the speed of the disks. So each one is repeated until it succeeds.
+    def with_retries(transaction, *members):
+        for attempt in range(CONFLICT_ATTEMPTS):
+            try:
+                return transaction(hash_table, *members)
+            except hash_table.db.exceptions.TransactionCanceledException as error:
+                assert "TransactionConflict" in str(error)
+            # Without a random backoff, the same transactions would conflict again.
+            time.sleep(random.uniform(0, 0.1 * 2**attempt))
+        pytest.fail(f"a transaction has conflicted {CONFLICT_ATTEMPTS} times")
 
+    def move(transfer):
+        source, target = transfer
+        withdrawal = update(hash_table, accounts[source], "ADD n :n", {":n": -1})
+        deposit = update(hash_table, accounts[target], "ADD n :n", {":n": 1})
+        with_retries(write, withdrawal, deposit)
+        return sum(account["n"] for account in with_retries(read, *accounts))
+
+    transfers = [(number % 4, (number + 1 + number // 4 % 3) % 4) for number in range(100)]
     with concurrent.futures.ThreadPoolExecutor(8) as threads:
-        assert sum(threads.map(move, range(100))) > 50
-    assert sum(account["n"] for account in read(hash_table, *accounts)) == 400
+        assert list(threads.map(move, transfers)) == [400] * 100
+
+    balances = [100] * 4
+    for source, target in transfers:
+        balances[source] -= 1
+        balances[target] += 1
+    assert [account["n"] for account in read(hash_table, *accounts)] == balances
 
 
 def test_plain_writes_beside_transactions_are_done(hash_table, keys):

@@ -386,7 +386,11 @@ UNITS = [
         ("tests/history", "tests/sinks/requirements.txt"),
         programs=("postgres",),
     ),
-    *parts("storage", ["storage", "damage", "starts", "repairs", "scrubs", "overlaps", "last_resorts"], tags=(WAITS,)),
+    *parts(
+        "storage",
+        ["storage", "damage", "starts", "repairs", "scrubs", "overlaps", "last_resorts", "locks"],
+        tags=(WAITS,),
+    ),
     *parts("power", ["disk", "writes"], programs=("cc",)),
     *parts("power", ["first_start", "restart"], tags=(WAITS,), programs=("cc",)),
     *vectors(),
