@@ -18,6 +18,9 @@ pub fn open_direct(_: &Path) -> Option<File> {
     None
 }
 
+/// Asks the system to drop the synced pages of a file from its cache. macOS has no such call.
+pub fn drop_cached_pages(_: &File) {}
+
 /// The kernel's seconds since 1970, if its clock is synchronised.
 pub fn synchronised_seconds() -> Option<u64> {
     // SAFETY: the structure holds nothing but numbers.

@@ -20,7 +20,8 @@ use apple as system;
 #[cfg(target_os = "linux")]
 use linux as system;
 pub use system::{
-    blocks_read_by_thread, open_alarm, open_direct, process_usage, set_alarm, synchronised_seconds,
+    blocks_read_by_thread, drop_cached_pages, open_alarm, open_direct, process_usage, set_alarm,
+    synchronised_seconds,
 };
 
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]

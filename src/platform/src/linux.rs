@@ -1,4 +1,5 @@
-//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `getrusage(2)`, `proc_pid_stat(5)`, `proc_pid_status(5)`, `timerfd_create(2)`.
+//! Linux. Sources: `adjtimex(2)`, `cgroups(7)`, `getrusage(2)`, `posix_fadvise(2)`, `proc_pid_stat(5)`, `proc_pid_status(5)`,
+//! `timerfd_create(2)`.
 
 use std::{
     fs::{self, File},
@@ -21,6 +22,12 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// Opens a file for writes that bypass the system's cache, if its file system allows that.
 pub fn open_direct(path: &Path) -> Option<File> {
     File::options().write(true).custom_flags(libc::O_DIRECT).open(path).ok()
+}
+
+/// Asks the system to drop the synced pages of a file from its cache, so that the next reads come from the disk.
+pub fn drop_cached_pages(file: &File) {
+    // SAFETY: the call takes no pointers. A refusal changes nothing.
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
 }
 
 /// A timer that is precise to microseconds, and becomes readable when it expires. `None`: the system has none.

@@ -1,9 +1,18 @@
-//! Locks a store's directory, and syncs the names in it.
+//! Locks a store's directory, syncs the names in it, and deletes its temporary files.
 
 use super::Error;
 use super::error::io;
-use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+/// A file that is deleted unless it has been renamed.
+pub(crate) struct Temporary(pub PathBuf);
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0); // or the next start does
+    }
+}
 
 /// Locks a store's directory until dropped. The system releases the lock when the process ends.
 pub(super) struct DirectoryLock {
@@ -14,7 +23,7 @@ impl DirectoryLock {
     /// Creates the directory, if missing, and locks it.
     pub(crate) fn take(path: &Path) -> Result<Self, Error> {
         let create = || {
-            std::fs::create_dir_all(path)?;
+            fs::create_dir_all(path)?;
             File::create(path.join("lock"))
         };
         let file = create().map_err(io("open"))?;

@@ -145,12 +145,12 @@ impl Fjall {
     }
 }
 
-/// Makes an empty store, and closes it.
 /// The directory of a keyspace's store, in the form in which fjall has the paths of its files.
 fn store_of(keyspace: &Keyspace) -> &Path {
     keyspace.path().ancestors().nth(2).expect("a keyspace is two levels below its store")
 }
 
+/// Makes an empty store, and closes it.
 fn create(path: &Path) -> Result<(), Error> {
     let database =
         Database::builder(path).worker_threads_unchecked(0).open().map_err(failed("create its files"))?;

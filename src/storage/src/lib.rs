@@ -72,6 +72,7 @@ mod repair;
 mod replaceable;
 mod rounds;
 mod scratch;
+mod sectors;
 mod simulated;
 mod sled;
 mod space;

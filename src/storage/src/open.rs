@@ -78,7 +78,9 @@ pub fn open(
         }
         let open = || open_engine(engine, &directory, cache_bytes, encryption, &lock);
         match open() {
-            Err(Error::Corrupt { .. }) if engine == Engine::Fjall && correct_store(&directory) => open(),
+            Err(damage @ Error::Corrupt { .. }) if engine == Engine::Fjall => {
+                open_corrected(&directory, damage, open)
+            }
             attempt => attempt,
         }
     };
@@ -100,6 +102,21 @@ pub fn open(
         std::fs::remove_file(&condemned).map_err(io("quarantine"))?;
     }
     Ok(Opened { items, quarantined })
+}
+
+/// Corrects the files of a fjall store that `damage` keeps from opening, and tries again.
+fn open_corrected(
+    directory: &Path,
+    damage: Error,
+    open: impl FnOnce() -> Result<Arc<dyn Items>, Error>,
+) -> Result<Arc<dyn Items>, Error> {
+    let correction = correct_store(directory);
+    let attempt = if correction.has_changed_files { open() } else { Err(damage) };
+    match (attempt, correction.lack_of_room) {
+        // The store may open once the disk has room, so it must not be quarantined.
+        (Err(Error::Corrupt { .. }), Some(source)) => Err(Error::Io { doing: "restore a file", source }),
+        (attempt, _) => attempt,
+    }
 }
 
 /// Makes the next [`open`] quarantine the store. For a process that got [`Error::Corrupt`], before it stops.

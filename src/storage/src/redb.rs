@@ -33,14 +33,14 @@ use watertable_core::{
 use watertable_encryption::Encryption;
 
 use self::{
-    copy::{FileCopy, Temporary},
+    copy::FileCopy,
     sealed::Sealed,
     spare::{Spare, Watched},
 };
 use super::{
     Error, Reclaimed, Trouble,
     batch::{Bounds, SCALE, directed},
-    directory::sync_names,
+    directory::{Temporary, sync_names},
     error::Damage,
     keys::parse_item,
     recent::Runs,
@@ -148,7 +148,7 @@ impl Settings {
     /// The database in the store's file.
     fn existing(&self) -> Result<Database, ::redb::Error> {
         if self.spare.is_some() {
-            spare::restore(self);
+            spare::restore(self)?;
         }
         let path = self.directory.join(WHOLE);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;

@@ -38,6 +38,7 @@ use super::{
     },
     parity::Record,
 };
+use crate::sectors::is_lack_of_room;
 
 /// A file is read into memory whole. A larger one is left as it is.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -62,28 +63,36 @@ const TRAILER_MAGIC: &[u8] = b"SFA!\x01\x00";
 /// The rest of a trailer is the checksum (16 bytes), the offset (8) and the length (8) of the table of contents.
 const TRAILER_BYTES: usize = TRAILER_MAGIC.len() + 32;
 
-/// Corrects what it can in the store at `path`, which must not be open. Returns whether it has changed a file.
-pub(crate) fn correct_store(path: &Path) -> bool {
+/// What the correction of a store has achieved.
+#[derive(Default)]
+pub(crate) struct Correction {
+    pub has_changed_files: bool,
+    /// The error of a correction that may succeed once the disk has more free space.
+    pub lack_of_room: Option<io::Error>,
+}
+
+/// Corrects what it can in the store at `path`, which must not be open.
+pub(crate) fn correct_store(path: &Path) -> Correction {
     tracing::info!(path = %path.display(), "the item store does not open; checking its files");
-    let mut corrector = Corrector { store: path, failed_searches: 0, has_changed_files: false };
+    let mut corrector = Corrector::new(path);
     if let Err(error) = corrector.restore_version() {
-        tracing::warn!(%error, path = %path.display(), "could not check the version of the item store");
+        corrector.note_failure(&path.join(VERSION), error);
     }
     for keyspace in children(&path.join(KEYSPACES)).unwrap_or_default() {
         if let Err(error) = corrector.correct_keyspace(&keyspace) {
-            tracing::warn!(%error, path = %keyspace.display(), "could not check all files of the item store");
+            corrector.note_failure(&keyspace, error);
         }
     }
-    corrector.has_changed_files
+    corrector.correction
 }
 
 /// Restores the lost sectors that have parity, in a store that is known to be damaged, and is not open. A repair that follows then
 /// needs fewer items from other nodes, or none.
 pub(crate) fn restore_store(path: &Path) {
-    let mut corrector = Corrector { store: path, failed_searches: 0, has_changed_files: false };
+    let mut corrector = Corrector::new(path);
     for keyspace in children(&path.join(KEYSPACES)).unwrap_or_default() {
         if let Err(error) = corrector.restore_listed_files(&keyspace) {
-            tracing::warn!(%error, path = %keyspace.display(), "could not check all files of the item store");
+            corrector.note_failure(&keyspace, error);
         }
     }
 }
@@ -99,10 +108,21 @@ enum Kind {
 struct Corrector<'a> {
     store: &'a Path,
     failed_searches: u32,
-    has_changed_files: bool,
+    correction: Correction,
 }
 
-impl Corrector<'_> {
+impl<'a> Corrector<'a> {
+    fn new(store: &'a Path) -> Self {
+        Self { store, failed_searches: 0, correction: Correction::default() }
+    }
+
+    fn note_failure(&mut self, path: &Path, error: io::Error) {
+        tracing::warn!(%error, path = %path.display(), "could not check or correct a part of the item store");
+        if is_lack_of_room(&error) {
+            self.correction.lack_of_room = Some(error);
+        }
+    }
+
     fn restore_version(&mut self) -> io::Result<()> {
         let path = self.store.join(VERSION);
         let found = read_unless_bad_sector(&path)?;
@@ -122,7 +142,7 @@ impl Corrector<'_> {
         for (folder, kind) in [(TABLES_FOLDER, Kind::Table), (BLOBS_FOLDER, Kind::Blob)] {
             for file in children(&keyspace.join(folder))? {
                 if let Err(error) = self.correct_file(&file, kind, &checksums) {
-                    tracing::warn!(%error, file = %file.display(), "could not check a file of the item store");
+                    self.note_failure(&file, error);
                 }
             }
         }
@@ -159,7 +179,7 @@ impl Corrector<'_> {
     fn restore_sectors(&mut self, path: &Path, checksums: &HashSet<u128>) -> io::Result<()> {
         let record = Record::load(self.store, path).filter(|record| checksums.contains(&record.checksum));
         let Some(record) = record else { return Ok(()) };
-        self.has_changed_files |= record.restore(self.store, path)?;
+        self.correction.has_changed_files |= record.restore(self.store, path)?;
         Ok(())
     }
 
@@ -252,7 +272,7 @@ impl Corrector<'_> {
     /// Replaces the content of a damaged file that is smaller than a sector.
     fn overwrite(&mut self, path: &Path, content: &[u8]) -> io::Result<()> {
         replace_file(self.store, path, |file| file.write_all(content))?;
-        self.has_changed_files = true;
+        self.correction.has_changed_files = true;
         tracing::warn!(file = %path.display(), "restored a file of the item store; check the disk");
         Ok(())
     }
@@ -262,7 +282,7 @@ impl Corrector<'_> {
         let file = OpenOptions::new().write(true).open(path)?;
         file.write_all_at(&[byte], offset as u64)?;
         file.sync_all()?;
-        self.has_changed_files = true;
+        self.correction.has_changed_files = true;
         tracing::warn!(file = %path.display(), offset, "corrected a wrong byte in the item store; check the disk");
         Ok(())
     }

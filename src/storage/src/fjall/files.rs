@@ -16,17 +16,20 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::{
     Error,
-    directory::sync_names,
+    directory::{Temporary, sync_names},
     error::{Damage, io},
 };
 
 pub(super) const KEYSPACES: &str = "keyspaces";
 /// fjall creates this file last, and takes a directory without it for a new store.
 pub(super) const VERSION: &str = "version";
+/// A file that is being restored. fjall ignores it.
+const REPLACEMENT: &str = "replacement";
 const READ_BYTES: usize = 256 * 1024;
 
 /// Makes sure that `path` holds a store that fjall can open, or fails. `create` makes an empty store in a directory, and closes it.
 pub(super) fn prepare(path: &Path, create: impl FnOnce(&Path) -> Result<(), Error>) -> Result<(), Error> {
+    drop(Temporary(path.join(REPLACEMENT)));
     let keyspaces = children(&path.join(KEYSPACES)).map_err(io("open"))?;
     let mut filled = Vec::new();
     for keyspace in &keyspaces {
@@ -72,12 +75,11 @@ pub(super) fn replace_file(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
-    // fjall ignores a leftover in this place, and the next replacement overwrites it.
-    let fresh = store.join("replacement");
-    let mut copy = BufWriter::new(File::create(&fresh)?);
+    let fresh = Temporary(store.join(REPLACEMENT));
+    let mut copy = BufWriter::new(File::create(&fresh.0)?);
     write(&mut copy)?;
     copy.into_inner()?.sync_all()?;
-    fs::rename(&fresh, path)?;
+    fs::rename(&fresh.0, path)?;
     sync_names(path)
 }
 

@@ -20,7 +20,7 @@ pub(super) mod writer;
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io,
+    io::{self, Write},
     ops::Range,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -30,7 +30,11 @@ use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::files::{ListedFile, check_file, replace_file};
-use crate::error::Damage;
+use crate::{
+    error::Damage,
+    sectors::{check_room_for_copy, write_in_place},
+    space::FreeBytes,
+};
 
 const FOLDER: &str = "parity";
 const SECTOR_BYTES: usize = 4096;
@@ -134,20 +138,33 @@ impl Record {
         if rebuilt.is_empty() || check_file(path, self.checksum).is_ok() {
             return Ok(false);
         }
-        replace_file(store, path, |copy| {
-            for offset in (0..self.covered.end).step_by(SECTOR_BYTES) {
-                let sector = match rebuilt.get(&offset) {
-                    Some(sector) => *sector,
-                    None => self.read_unless_lost(&file, offset)?,
-                };
-                copy.write_all(&sector[..self.length_at(offset)])?;
-            }
-            Ok(())
-        })?;
+        let sectors: Vec<(u64, &[u8])> =
+            rebuilt.iter().map(|(offset, sector)| (*offset, &sector[..self.length_at(*offset)])).collect();
+        if write_in_place(path, &sectors).is_err() {
+            check_room_for_copy(self.covered.end, FreeBytes::of(store).get())?;
+            replace_file(store, path, |copy| self.write_restored(&file, &rebuilt, copy))?;
+        }
         for offset in rebuilt.keys() {
             tracing::warn!(file = %path.display(), offset, "restored a sector of the item store; check the disk");
         }
         Ok(true)
+    }
+
+    /// Copies a whole file, with the `rebuilt` sectors in place of the lost ones.
+    fn write_restored(
+        &self,
+        file: &File,
+        rebuilt: &BTreeMap<u64, Sector>,
+        copy: &mut dyn Write,
+    ) -> io::Result<()> {
+        for offset in (0..self.covered.end).step_by(SECTOR_BYTES) {
+            let sector = match rebuilt.get(&offset) {
+                Some(sector) => *sector,
+                None => self.read_unless_lost(file, offset)?,
+            };
+            copy.write_all(&sector[..self.length_at(offset)])?;
+        }
+        Ok(())
     }
 
     /// A sector that cannot be read gives zeros. These fail the checksums of their blocks, so the damage stays known.

@@ -3,12 +3,12 @@
 //! Rounds go into both files meanwhile. The copy gets the store's name only when it is complete and durable, so a crash
 //! leaves one whole file or the other.
 
-use std::{fs, ops::Bound, path::PathBuf};
+use std::ops::Bound;
 
 use ::redb::{Database, ReadOnlyTable};
 
 use super::{TABLE, begin};
-use crate::batch::SCALE;
+use crate::{batch::SCALE, directory::Temporary};
 
 /// How much one step copies. Rounds wait for it, and syncs of the log for its sync.
 const STEP_BYTES: usize = 4 * 1024 * 1024 / SCALE;
@@ -23,15 +23,6 @@ pub(crate) struct FileCopy {
     /// The last key copied.
     last: Option<Vec<u8>>,
     _file: Temporary,
-}
-
-/// A file that is deleted unless it has been renamed.
-pub(crate) struct Temporary(pub PathBuf);
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0); // or the next start does
-    }
 }
 
 impl FileCopy {

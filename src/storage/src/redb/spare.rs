@@ -36,7 +36,10 @@ use xxhash_rust::xxh3::xxh3_128;
 use self::rehearsal::{Depth, rehearse};
 pub(super) use self::restoration::restore;
 use super::{Settings, WHOLE, sealed};
-use crate::{Error, error::io};
+use crate::{
+    Error,
+    error::{Damage, io},
+};
 
 const FILE: &str = "spare";
 const BLOCK_BYTES: usize = sealed::PAGE as usize;
@@ -146,9 +149,22 @@ fn save(directory: &Path, blocks: &Blocks) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The spare blocks of a store, unless their file is missing or damaged.
-fn load(directory: &Path) -> Option<Blocks> {
-    let bytes = Bytes::from(fs::read(directory.join(FILE)).ok()?);
+/// The spare blocks of a store; `None` if it has none. A damaged file is deleted, so that the next one gets other sectors.
+fn load(directory: &Path) -> io::Result<Option<Blocks>> {
+    let path = directory.join(FILE);
+    let error = match fs::read(&path).map(|bytes| decode(&bytes.into())) {
+        Ok(Some(blocks)) => return Ok(Some(blocks)),
+        Ok(None) => io::Error::other("the file does not match its checksum, because of damage or a crash"),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if Damage::explains_read(&error) => error,
+        Err(error) => return Err(error),
+    };
+    tracing::warn!(%error, file = %path.display(), "the spare blocks of the item store will be written again");
+    fs::remove_file(&path)?;
+    Err(error)
+}
+
+fn decode(bytes: &Bytes) -> Option<Blocks> {
     let (entries, checksum) = bytes.split_last_chunk()?;
     if xxh3_128(entries) != u128::from_le_bytes(*checksum) {
         return None;

@@ -65,7 +65,7 @@ impl Fixture {
     }
 
     fn spare(&self) -> Blocks {
-        load(&self.path("")).unwrap()
+        load(&self.path("")).unwrap().unwrap()
     }
 
     /// Opens the store, and checks its states. Returns how many items cannot be read.

@@ -4,9 +4,10 @@
 //! redb's header names the commit, so the header tells whether the copies can be used.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io,
-    os::unix::fs::FileExt,
+    ops::Range,
+    os::unix::fs::{FileExt, MetadataExt},
 };
 
 use bytes::Bytes;
@@ -17,16 +18,28 @@ use super::{
 };
 use crate::{
     Error,
+    directory::Temporary,
     error::Damage,
-    redb::{FRESH, Settings, WHOLE, copy::Temporary, sealed},
+    redb::{FRESH, Settings, TIGHT_FREE_BYTES_MIN, WHOLE, sealed},
+    sectors::{check_room_for_copy, is_lack_of_room, write_in_place},
 };
 
+/// The part of redb's header that describes its last two commits. Each commit rewrites one half, with a checksum of 16 bytes.
+const COMMIT_SLOTS: Range<usize> = 64..320;
+/// Two different checksums differ in more bytes than this.
+const DAMAGED_BYTES_MAX: usize = 7;
+
 /// Restores what the spare copies allow. If that fails, the caller meets the damage when it opens the store.
-pub(in crate::redb) fn restore(settings: &Settings) {
-    let Some(spare) = load(&settings.directory) else { return };
-    if let Err(error) = restore_from(settings, spare) {
-        tracing::warn!(%error, "could not restore the item store from its spare blocks");
+///
+/// Returns an error only if the store needs more free space to open again. Such a store must not be quarantined.
+pub(in crate::redb) fn restore(settings: &Settings) -> io::Result<()> {
+    let Ok(Some(spare)) = load(&settings.directory) else { return Ok(()) };
+    let Err(error) = restore_from(settings, spare) else { return Ok(()) };
+    if is_lack_of_room(&error) && does_damage_stop_a_start(settings) {
+        return Err(error);
     }
+    tracing::warn!(%error, "could not restore the item store from its spare blocks");
+    Ok(())
 }
 
 fn restore_from(settings: &Settings, spare: Blocks) -> io::Result<()> {
@@ -39,8 +52,8 @@ fn restore_from(settings: &Settings, spare: Blocks) -> io::Result<()> {
 
     let mut restored = differing_blocks(&file, spare)?;
     if !is_of_last_commit {
-        // Only the seals before the header are restored with it. An outdated page could make an earlier commit look complete.
-        restored.retain(|offset, _| *offset <= sealed::HEADER_OFFSET);
+        // A block that a later commit has written must stay. Its outdated copy could make an earlier commit look complete.
+        restored.retain(|offset, _| *offset <= sealed::HEADER_OFFSET || is_blank(&file, *offset));
         if !is_header_lost(settings, &restored) {
             return Ok(());
         }
@@ -52,7 +65,8 @@ fn restore_from(settings: &Settings, spare: Blocks) -> io::Result<()> {
     let has_only_seals = restored.keys().all(|offset| sealed::is_block_of_seals(*offset));
     let is_damage_certain = !has_only_seals || does_damage_stop_a_start(settings);
 
-    if write_in_place(settings, &restored).is_err() {
+    let sectors: Vec<(u64, &[u8])> = restored.iter().map(|(offset, block)| (*offset, &block[..])).collect();
+    if write_in_place(&path, &sectors).is_err() {
         write_new_file(settings, &file, &restored)?;
     }
     if is_damage_certain {
@@ -62,10 +76,19 @@ fn restore_from(settings: &Settings, spare: Blocks) -> io::Result<()> {
     Ok(())
 }
 
-/// The headers of two commits differ in their checksums, and so in many bytes. A single byte that differs is damage.
+/// Whether two headers describe the same commits, apart from a little damage.
 fn is_same_commit(header: &[u8], spare_header: &[u8]) -> bool {
-    let differing_bytes = header.iter().zip(spare_header).filter(|(one, other)| one != other).count();
-    differing_bytes <= 1
+    let differing_bytes = COMMIT_SLOTS.filter(|at| header[*at] != spare_header[*at]).count();
+    differing_bytes <= DAMAGED_BYTES_MAX
+}
+
+/// Whether a block is unreadable or all zeros. No commit writes such a block.
+fn is_blank(file: &File, offset: u64) -> bool {
+    read_unless_lost(file, offset).is_ok_and(|block| block.is_none_or(|block| is_all_zeros(&block)))
+}
+
+fn is_all_zeros(block: &[u8]) -> bool {
+    block.iter().all(|byte| *byte == 0)
 }
 
 /// Whether the store opens only with the spare header, and then has every page of that header's commit.
@@ -82,7 +105,7 @@ fn does_damage_stop_a_start(settings: &Settings) -> bool {
 }
 
 /// The spare blocks that the file does not have.
-fn differing_blocks(file: &File, spare: Blocks) -> io::Result<Blocks> {
+pub(super) fn differing_blocks(file: &File, spare: Blocks) -> io::Result<Blocks> {
     let length = file.metadata()?.len();
     let mut differing = Blocks::new();
     for (offset, block) in spare {
@@ -103,25 +126,17 @@ fn read_unless_lost(file: &File, offset: u64) -> io::Result<Option<Bytes>> {
     }
 }
 
-/// Most disks replace a bad sector when it is written. Fails if a block cannot be read back.
-fn write_in_place(settings: &Settings, restored: &Blocks) -> io::Result<()> {
-    let file = OpenOptions::new().read(true).write(true).open(settings.directory.join(WHOLE))?;
-    for (offset, block) in restored {
-        file.write_all_at(block, *offset)?;
-    }
-    file.sync_data()?;
-    for (offset, block) in restored {
-        if read_block(&file, *offset)? != *block {
-            return Err(io::Error::other("the disk does not keep a restored block"));
-        }
-    }
-    Ok(())
-}
-
 /// Replaces the store's file with a restored copy. Other bad sectors become zeros. These do not decrypt, so the damage stays known.
 fn write_new_file(settings: &Settings, file: &File, restored: &Blocks) -> io::Result<()> {
-    let length = file.metadata()?.len();
-    tracing::warn!(bytes = length, "a sector of the item store stays bad; copying the store to a new file");
+    let metadata = file.metadata()?;
+    let length = metadata.len();
+    let used_bytes = metadata.blocks() * 512;
+    // In a running node, the log needs room meanwhile.
+    check_room_for_copy(used_bytes + TIGHT_FREE_BYTES_MIN, settings.free_bytes.get())?;
+    tracing::warn!(
+        bytes = used_bytes,
+        "a sector of the item store stays bad; copying the store to a new file"
+    );
     let fresh = Temporary(settings.directory.join(FRESH));
     let copy = File::create(&fresh.0)?;
     copy.set_len(length)?;
@@ -131,7 +146,7 @@ fn write_new_file(settings: &Settings, file: &File, restored: &Blocks) -> io::Re
             None => read_unless_lost(file, offset)?,
         };
         // Blocks of zeros are left out, so that the file stays sparse.
-        if let Some(block) = block.filter(|block| block.iter().any(|byte| *byte != 0)) {
+        if let Some(block) = block.filter(|block| !is_all_zeros(block)) {
             copy.write_all_at(&block, offset)?;
         }
     }
