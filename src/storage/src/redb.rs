@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ::redb::{
     CompactionMode, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, StorageError,
-    Table, TableDefinition, WriteTransaction, backends::FileBackend,
+    Table, TableDefinition, WriteTransaction,
 };
 use bytes::Bytes;
 use watertable_core::{
@@ -38,7 +38,7 @@ use self::{
     spare::{Spare, Watched},
 };
 use super::{
-    Error, Reclaimed, Trouble,
+    Error, FileId, Reclaimed, Trouble, VerifiedFile,
     batch::{Bounds, SCALE, directed},
     directory::{Temporary, sync_names},
     error::Damage,
@@ -73,6 +73,8 @@ const FREE_BYTES_MIN: u64 = 512 * MIB;
 /// How long, and how often, compacting in place waits for views to close.
 const VIEWS_WAIT: Duration = Duration::from_millis(1);
 const VIEWS_WAITS_MAX: u32 = 50;
+/// How often an item is read while other reads keep failing.
+const READ_ATTEMPTS_MAX: u32 = 32;
 
 /// What a store holds.
 #[derive(Clone, Copy, PartialEq)]
@@ -129,8 +131,8 @@ impl Settings {
         Sealed::new(below, self.encryption.clone(), self.store)
     }
 
-    fn backend(&self, file: File) -> Sealed<Watched<FileBackend>> {
-        self.sealed(Watched { file: FileBackend::new(file), spare: self.spare.clone() })
+    fn backend(&self, file: File) -> io::Result<Sealed<Watched>> {
+        Ok(self.sealed(Watched::new(file, self.spare.clone())?))
     }
 
     /// Must follow every commit to the store's file, before the commit counts as durable.
@@ -152,7 +154,10 @@ impl Settings {
         }
         let path = self.directory.join(WHOLE);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
-        let sealed = self.backend(file);
+        if let Some(spare) = &self.spare {
+            spare.begin_mirror(&file)?;
+        }
+        let sealed = self.backend(file)?;
         if sealed.len().is_ok_and(|length| length == 0) {
             // redb would take it for a new one.
             return Err(::redb::Error::Corrupted(format!("{} is cut off", path.display())));
@@ -164,7 +169,7 @@ impl Settings {
     fn fresh(&self) -> Result<(Database, Temporary), ::redb::Error> {
         let path = Temporary(self.directory.join(FRESH));
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path.0)?;
-        Ok((self.database(self.backend(file))?, path))
+        Ok((self.database(self.backend(file)?)?, path))
     }
 
     fn write(&self, database: &Database, round: &Runs) -> Result<(), ::redb::Error> {
@@ -365,9 +370,6 @@ impl Redb {
         let directory = renamed.map_err(|source| Error::Io { doing: "copy items", source })?;
         let replaced = std::mem::replace(&mut writer.database, Arc::new(copy.database));
         writer.replaced = Some((replaced, copy.garbage_bytes));
-        if let Some(spare) = &self.settings.spare {
-            spare.forget_blocks();
-        }
         // No round may be stored before the new name is durable.
         let synced = directory.sync_all().and_then(|()| self.settings.update_spare());
         let published = synced.map_err(Into::into).and_then(|()| self.publish(&writer.database));
@@ -472,7 +474,30 @@ impl Tables for Redb {
     }
 
     fn trouble(&self) -> Option<Trouble> {
-        self.failure.get().cloned()
+        let is_damaged = self.settings.spare.as_ref().is_some_and(|spare| spare.has_found_damage());
+        self.failure.get().cloned().or(is_damaged.then_some(Trouble::Damaged))
+    }
+
+    /// Reading the items checks their pages. This checks the blocks that only a start reads from the disk.
+    fn verify_file(&self, _: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
+        let Some(spare) = &self.settings.spare else { return Ok(None) };
+        let _no_commit = self.writer();
+        spare.verify(&self.settings).map(|()| None)
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let mut attempts = 1;
+        loop {
+            let view = self.view();
+            match view.read(key) {
+                // Another read has met damage, which ends all reads. The next view is of the reopened file.
+                Err(StorageError::PreviousIo) if attempts < READ_ATTEMPTS_MAX => {
+                    self.settings.has_failed_read.store(true, Ordering::Release);
+                }
+                result => return result.map_err(|error| view.read_failed("read an item", error)),
+            }
+            attempts += 1;
+        }
     }
 
     fn view(&self) -> RedbView {
@@ -520,6 +545,11 @@ impl RedbView {
         self.moment.as_ref().map(|moment| &moment.table).ok_or(StorageError::PreviousIo)
     }
 
+    fn read(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let Some(value) = self.table()?.get_owned(key)? else { return Ok(None) };
+        Ok(Some(self.plain(key, value.value())?.into()))
+    }
+
     /// A stored value, decrypted.
     fn plain(&self, key: &[u8], value: &[u8]) -> Result<Vec<u8>, StorageError> {
         let Some(table) = table_of(key) else { return Ok(value.to_vec()) };
@@ -536,13 +566,7 @@ fn table_of(key: &[u8]) -> Option<TableId> {
 
 impl TablesView for RedbView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let read = || {
-            self.table()?
-                .get_owned(key)?
-                .map(|value| self.plain(key, value.value()).map(Bytes::from))
-                .transpose()
-        };
-        read().map_err(|error| self.read_failed("read an item", error))
+        self.read(key).map_err(|error| self.read_failed("read an item", error))
     }
 
     fn range(&self, above: &Runs, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {

@@ -87,7 +87,7 @@ pub trait Repair {
     fn next_readable(&self, from: &Bytes) -> Result<Option<Bytes>, Error>;
 
     /// Compares the file that follows `after` with its checksum. `None`: there are no more. An engine without checksums of
-    /// whole files has none: reading its items checks all its pages.
+    /// whole files has none: reading its items checks their pages. The encrypted store checks its spare blocks here.
     fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error>;
 }
 

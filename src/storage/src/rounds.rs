@@ -78,6 +78,10 @@ pub(super) trait Tables: Send + Sync + 'static {
     fn verify_file(&self, _after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
         Ok(None)
     }
+    /// The value that is stored at `key` now.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.view().get(key)
+    }
     /// A view of everything stored so far.
     fn view(&self) -> Self::View;
     /// Bytes on disk.
@@ -170,7 +174,7 @@ impl<T: Tables> Disk for Rounds<T> {
         match recent {
             Some(known) => Ok(known),
             // Not in memory, so in the tables: commits leave memory only when their tables are visible.
-            None => self.shared.reads.read(|| self.shared.tables.view().get(key)),
+            None => self.shared.reads.read(|| self.shared.tables.get(key)),
         }
     }
 
@@ -290,7 +294,7 @@ impl<T: Tables> Disk for Rounds<T> {
     }
 
     fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.shared.tables.view().get(key)
+        self.shared.tables.get(key)
     }
 
     fn view(&self) -> Box<dyn DiskView> {

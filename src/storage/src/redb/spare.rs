@@ -14,6 +14,7 @@
 //! Invariant: once a round has succeeded, the file `spare` is of that round or a later one, or the file is missing or damaged. So a
 //! `restoration` never takes the store back before a round on which the log relies.
 
+mod mirror;
 mod rehearsal;
 mod restoration;
 
@@ -21,20 +22,24 @@ use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt},
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
 
-use ::redb::{BackendError, StorageBackend};
+use ::redb::BackendError;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::rehearsal::{Depth, rehearse};
-pub(super) use self::restoration::restore;
+use self::{
+    mirror::Mirror,
+    rehearsal::{Depth, rehearse},
+    restoration::differing_blocks,
+};
+pub(super) use self::{mirror::Watched, restoration::restore};
 use super::{Settings, WHOLE, sealed};
 use crate::{
     Error,
@@ -43,7 +48,7 @@ use crate::{
 
 const FILE: &str = "spare";
 const BLOCK_BYTES: usize = sealed::PAGE as usize;
-/// A start reads about this much of a store of half a terabyte. A store whose start reads more has no spare copies.
+/// A store whose start reads more blocks than this has no spare copies.
 const BLOCKS_MAX: usize = 64 * 1024 * 1024 / BLOCK_BYTES;
 /// The seals of this many extents have spare copies, even if a start does not read them. A lost block of seals makes 128 pages
 /// unreadable. In a small store that is so large a part that the losses of three replicas would overlap.
@@ -55,16 +60,22 @@ type Blocks = BTreeMap<u64, Bytes>;
 /// Keeps the file `spare` of an open store up to date.
 #[derive(Debug, Default)]
 pub(super) struct Spare {
-    /// The spare blocks that redb has not written since they were copied. The next rehearsal reads them from here, so that damage to
-    /// the store's file does not spread to the copies.
-    unchanged: Mutex<Blocks>,
+    mirror: Mutex<Mirror>,
     is_store_closing: AtomicBool,
     has_last_update_failed: AtomicBool,
+    /// Whether a rehearsal has found that the store would not open again. redb itself may still have those pages in its cache.
+    has_found_damage: AtomicBool,
 }
 
 impl Spare {
-    fn unchanged(&self) -> MutexGuard<'_, Blocks> {
-        self.unchanged.lock().unwrap_or_else(PoisonError::into_inner)
+    fn mirror(&self) -> MutexGuard<'_, Mirror> {
+        self.mirror.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// To be called before redb opens the store's file, which a restoration may have changed.
+    pub(super) fn begin_mirror(&self, file: &File) -> io::Result<()> {
+        *self.mirror() = Mirror::new(file.metadata()?.ino(), Blocks::new());
+        Ok(())
     }
 
     /// Copies the blocks of the last commit. No other commit may be under way.
@@ -75,10 +86,15 @@ impl Spare {
             self.has_last_update_failed.store(false, Ordering::Release);
             return Ok(());
         };
+        if matches!(error, Error::Corrupt { .. }) {
+            self.has_found_damage.store(true, Ordering::Release);
+        }
         if !self.has_last_update_failed.swap(true, Ordering::AcqRel) {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(error, "the item store has no spare copies of the blocks that a start needs");
         }
+        // The mirror may be of a file that was replaced, and a later file may get the same inode.
+        *self.mirror() = Mirror::default();
         match fs::remove_file(settings.directory.join(FILE)) {
             Ok(()) => File::open(&settings.directory)?.sync_all(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -88,24 +104,43 @@ impl Spare {
 
     fn copy_blocks(&self, settings: &Settings) -> Result<(), Error> {
         const DOING: &str = "copy spare blocks";
-        let unchanged = self.unchanged().clone();
-        let read = rehearse(settings, unchanged.clone(), Depth::Start)?;
+        let file = File::open(settings.directory.join(WHOLE)).map_err(io(DOING))?;
+        let inode = file.metadata().map_err(io(DOING))?.ino();
+        let mirrored = self.mirror().blocks_of(inode);
+        let read = rehearse(settings, mirrored.clone(), Depth::Start)?;
         let mut blocks = read.ok_or_else(|| io(DOING)(io::Error::other("a start reads too many blocks")))?;
 
-        let file = File::open(settings.directory.join(WHOLE)).map_err(io(DOING))?;
         for offset in (0..SEALED_EXTENTS).map(sealed::extent_offset) {
             // A block that cannot be read is damaged, or lies behind the end of the file.
-            let seals = unchanged.get(&offset).cloned().or_else(|| read_block(&file, offset).ok());
+            let seals = mirrored.get(&offset).cloned().or_else(|| read_block(&file, offset).ok());
             blocks.extend(seals.map(|seals| (offset, seals)));
         }
         save(&settings.directory, &blocks).map_err(io(DOING))?;
-        *self.unchanged() = blocks;
+        *self.mirror() = Mirror::new(inode, blocks);
         Ok(())
     }
 
-    /// To be called when another file has taken the place of the store's file.
-    pub(super) fn forget_blocks(&self) {
-        self.unchanged().clear();
+    pub(super) fn has_found_damage(&self) -> bool {
+        self.has_found_damage.load(Ordering::Acquire)
+    }
+
+    /// Compares the spare blocks with the store's file. A damaged file `spare` is an error, too, and is written again.
+    /// No commit may be under way.
+    pub(super) fn verify(&self, settings: &Settings) -> Result<(), Error> {
+        const DOING: &str = "check its spare blocks";
+        let spare = match load(&settings.directory) {
+            Ok(spare) => spare.unwrap_or_default(),
+            Err(error) => {
+                self.update(settings).map_err(io(DOING))?;
+                return Err(io(DOING)(error));
+            }
+        };
+        let path = settings.directory.join(WHOLE);
+        let file = File::open(&path).map_err(io(DOING))?;
+        let differing = differing_blocks(&file, spare).map_err(io(DOING))?;
+        let Some(offset) = differing.keys().next() else { return Ok(()) };
+        let what = format!("differs from its spare block at offset {offset}");
+        Err(Error::Corrupt { doing: DOING, source: Damage::File { path, what } })
     }
 
     /// redb would commit once more as it closes, and the copies would then be outdated. This makes that commit fail.
@@ -175,44 +210,6 @@ fn decode(bytes: &Bytes) -> Option<Blocks> {
         blocks.insert(offset, bytes.slice_ref(entry));
     }
     Some(blocks)
-}
-
-/// A file that tells its [`Spare`], if it has one, which blocks redb changes.
-#[derive(Debug)]
-pub(super) struct Watched<B> {
-    pub file: B,
-    pub spare: Option<Arc<Spare>>,
-}
-
-impl<B: StorageBackend> StorageBackend for Watched<B> {
-    fn len(&self) -> Result<u64, BackendError> {
-        self.file.len()
-    }
-
-    fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        if let Some(spare) = &self.spare {
-            spare.check_is_writable()?;
-            spare.unchanged().retain(|offset, _| *offset < length);
-        }
-        self.file.set_len(length)
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        self.file.sync_data()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.file.read(offset, out)
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        if let Some(spare) = &self.spare {
-            spare.check_is_writable()?;
-            let (block_offset, _) = locate(offset, data.len());
-            spare.unchanged().remove(&block_offset);
-        }
-        self.file.write(offset, data)
-    }
 }
 
 #[cfg(test)]
