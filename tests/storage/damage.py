@@ -303,8 +303,11 @@ class BadDisk:
         (self.folder / "spoiled").hardlink_to(file)
         (self.folder / "sector").write_text(f"{file.stat().st_ino} {offset}")
 
-    def leave_no_room(self):
-        (self.folder / "free").write_text(str(NO_ROOM_BYTES))
+    def leave_no_room(self, free_bytes=NO_ROOM_BYTES):
+        (self.folder / "free").write_text(str(free_bytes))
+
+    def make_room(self):
+        (self.folder / "free").unlink()
 
     @contextlib.contextmanager
     def holding_syncs(self, path):

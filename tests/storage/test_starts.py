@@ -12,6 +12,7 @@ from damage import (
     find_in_log,
     flip_bit,
     item_file,
+    lose_last_sector,
     put_all,
     quarantined,
     random_items,
@@ -169,6 +170,49 @@ def test_a_sector_that_an_encrypted_start_cannot_read_is_restored(tmp_path, bloc
         node.run("cluster", "scrub")
     assert not quarantined(node)
     assert "restored a sector" in node.log()
+
+
+@pytest.mark.parametrize("store", ["plain", "encrypted"])
+def test_a_store_that_has_no_room_for_its_restoration_is_not_quarantined(tmp_path, store):
+    node = stopped_node(tmp_path, *store_flags(store, tmp_path))
+    file = item_file(node)
+    disk = BadDisk(node)
+    # The trailer of a table, or the header of the encrypted store.
+    disk.spoil_sector(file, file.stat().st_size - 20 if store == "plain" else PAGE_BYTES)
+    disk.leave_no_room(free_bytes=0)
+    assert "MiB of free disk space" in refusal(node)
+    assert not quarantined(node)
+    disk.make_room()
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+
+
+def test_a_sector_that_the_disk_replaces_is_restored_without_a_copy_of_its_file(tmp_path):
+    node = stopped_node(tmp_path)
+    file = item_file(node)
+    intact = file.read_bytes()
+    same_file = tmp_path / "same-file"
+    same_file.hardlink_to(file)
+    lose_last_sector(file)
+    leftover = node.data / "items/fjall/replacement"
+    leftover.write_bytes(intact)
+    with node:
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+    assert same_file.read_bytes() == intact
+    assert not leftover.exists()
+
+
+@pytest.mark.parametrize("block", [0, 1], ids=["seals", "header"])
+def test_a_sector_that_goes_bad_before_an_encrypted_nodes_last_flush_is_restored(tmp_path, block):
+    node = stopped_node(tmp_path, *store_flags("encrypted", tmp_path))
+    disk = BadDisk(node)
+    with node:
+        put_all(node, "orders", WRITTEN)
+        disk.spoil_sector(item_file(node), block * PAGE_BYTES + 20)
+        with stopped(node):
+            pass
+        assert node.scan("orders", ConsistentRead=True) == WRITTEN
+    assert not quarantined(node)
 
 
 def test_three_encrypted_nodes_that_each_lose_a_block_of_their_start_keep_their_items(tmp_path):

@@ -7,8 +7,11 @@ use watertable_core::model::id::GroupId;
 
 use super::*;
 use crate::{
-    Engine, Items,
-    contract::{ONE, batch, open_one, open_whole, text},
+    Engine, Items, Trouble,
+    contract::{ONE, batch, encryption, open_one, open_whole, text},
+    redb::{Purpose, Redb},
+    rounds::Tables,
+    space::FreeBytes,
 };
 
 /// Each item has a leaf of two pages, so the items fill more than one extent.
@@ -110,22 +113,27 @@ fn no_lost_block_costs_more_than_the_item_in_it() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_header_brings_back_no_earlier_commit() {
+fn flipped_bits_in_the_header_bring_back_no_earlier_commit() {
     let intact = Fixture::new();
     // The header's tenth byte says which of its two commits is the later one.
-    for within in [0, 9, 13, 20, 80, 200] {
-        let offset = sealed::HEADER_OFFSET + within;
-        let byte = fs::read(intact.path(WHOLE)).unwrap()[offset as usize];
+    let flips: [&[u64]; 9] = [&[0], &[9], &[13], &[20], &[80], &[200], &[9, 10], &[9, 2000], &[9, 80, 200]];
+    let content = fs::read(intact.path(WHOLE)).unwrap();
+    for bytes in flips {
         let damaged = intact.copy();
-        damaged.overwrite(offset, &[byte ^ 1]);
-        assert_eq!(damaged.lost_items("last"), 0, "byte {within}");
+        for within in bytes {
+            let offset = sealed::HEADER_OFFSET + within;
+            damaged.overwrite(offset, &[content[offset as usize] ^ 1]);
+        }
+        assert_eq!(damaged.lost_items("last"), 0, "bytes {bytes:?}");
     }
 }
 
 #[test]
-fn the_header_and_its_seals_may_be_lost_together() {
+fn all_blocks_with_spare_copies_may_be_lost_together() {
     let store = Fixture::new();
-    store.overwrite(0, &[0; 2 * BLOCK_BYTES]);
+    for offset in store.spare().into_keys() {
+        store.overwrite(offset, &[0; BLOCK_BYTES]);
+    }
     assert_eq!(store.lost_items("last"), 0);
 }
 
@@ -174,4 +182,64 @@ fn damage_in_an_open_store_does_not_reach_the_spare_blocks() {
     set_state(&*items, "newer");
     drop(items);
     assert_eq!(store.lost_items("newer"), 0);
+}
+
+#[test]
+fn an_update_that_meets_damage_reports_the_store_as_damaged() {
+    let store = Fixture::new();
+    let directory = store.path("");
+    let free_bytes = FreeBytes::of(&directory);
+    let redb = Redb::open(&directory, 1 << 20, &encryption(), Purpose::Items, free_bytes).unwrap();
+    let spare = redb.settings.spare.as_ref().unwrap();
+    assert_eq!(redb.trouble(), None);
+
+    // After a large round, the mirror lacks some blocks that a start needs.
+    *spare.mirror() = Mirror::default();
+    store.overwrite(0, &[0; BLOCK_BYTES]);
+    spare.update(&redb.settings).unwrap();
+    assert_eq!(redb.trouble(), Some(Trouble::Damaged));
+}
+
+#[test]
+fn a_check_of_the_files_finds_a_lost_header() {
+    let store = Fixture::new();
+    let items = store.open();
+    assert!(items.repair().verify_file(None).unwrap().is_none());
+
+    store.overwrite(sealed::HEADER_OFFSET, &[0; BLOCK_BYTES]);
+    assert!(matches!(items.repair().verify_file(None), Err(Error::Corrupt { .. })));
+    assert!(items.repair().has_damaged_files());
+}
+
+#[test]
+fn a_check_of_the_files_replaces_damaged_spare_blocks() {
+    let store = Fixture::new();
+    let items = store.open();
+    fs::write(store.path(FILE), [0; BLOCK_BYTES]).unwrap();
+
+    assert!(items.repair().verify_file(None).is_err());
+    assert!(!items.repair().has_damaged_files());
+    assert!(store.spare().contains_key(&sealed::HEADER_OFFSET));
+}
+
+#[test]
+fn a_read_of_a_lost_item_does_not_fail_the_reads_of_other_items() {
+    let store = Fixture::new();
+    let content = fs::read(store.path(WHOLE)).unwrap();
+    let spare = store.spare();
+    let is_in_use = |offset: &u64| content[*offset as usize..][..BLOCK_BYTES].iter().any(|byte| *byte != 0);
+    let offsets = (0..content.len() as u64).step_by(BLOCK_BYTES).filter(is_in_use);
+    let leaves: Vec<u64> = offsets.filter(|offset| !spare.contains_key(offset)).collect();
+    store.overwrite(leaves[leaves.len() / 2], &[0; BLOCK_BYTES]);
+
+    let items = store.open();
+    let is_readable = |number: &usize| items.get(number.to_string().as_bytes()).is_ok();
+    let lost = (0..ITEMS).find(|number| !is_readable(number)).expect("the block holds an item");
+    std::thread::scope(|threads| {
+        let failing = threads.spawn(|| (0..10).for_each(|_| assert!(!is_readable(&lost))));
+        let mut intact = (0..ITEMS).filter(|number| *number != lost).cycle();
+        while !failing.is_finished() {
+            assert!(is_readable(&intact.next().unwrap()));
+        }
+    });
 }
