@@ -150,11 +150,20 @@ def test_a_single_node_reports_the_damage_that_it_cannot_repair(tmp_path):
         until("the status says so", lambda: "some items may be unreadable" in findings(node)["critical"])
 
 
-@pytest.mark.parametrize("store", ["plain", "encrypted"])
-def test_a_scrub_restores_the_identity_of_the_node(tmp_path, store):
+@pytest.mark.parametrize(
+    ("store", "name"),
+    [
+        ("plain", "node.json"),
+        ("encrypted", "node.json"),
+        ("encrypted", "encryption.json"),
+        ("encrypted", "encryption.spare.json"),
+        ("encrypted", "items/redb/spare"),
+    ],
+)
+def test_a_scrub_restores_a_file_that_only_a_start_reads(tmp_path, store, name):
     with Served(tmp_path, *store_flags(store, tmp_path)) as node:
         written = fill([node], "orders", count=20)
-        flip_bit(node.data / "node.json", 0)
+        flip_bit(node.data / name, 0)
         assert faults(scrub(node, code=1)) == {(1, "damagedFiles"): 1}
         assert faults(scrub(node)) == {}
         with stopped(node):

@@ -1,16 +1,15 @@
-//! The keys of a node: kept as `encryption.json` in its data directory, encrypted with the operator's master key.
+//! The keys of a node: kept in the `key_files` of its data directory, encrypted with the operator's master key.
 
 use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
-use watertable_encryption::{Encryption, MasterKey, Needed, Wrapped};
+use watertable_encryption::{Encryption, MasterKey, Needed};
 
 use super::{
     Environment,
-    identity::{read, write},
+    key_files::{self, FILE, Stored},
 };
 
-const FILE: &str = "encryption.json";
 const LOCK: &str = "encryption.lock";
 
 /// The master keys that an operator gives a node.
@@ -46,8 +45,10 @@ pub enum DataKeyError {
     /// There is no master key.
     #[error("the data directory is encrypted: give its master key (--encryption-key)")]
     NoMasterKey,
-    /// There is another one.
-    #[error("this is not the master key of the data directory; nothing was changed")]
+    /// There is another one, or the stored keys are damaged.
+    #[error(
+        "this is not the master key of the data directory, unless its {FILE} is damaged and has no spare copy; nothing was changed"
+    )]
     WrongMasterKey,
     /// The directory has data from before.
     #[error(
@@ -60,16 +61,9 @@ pub enum DataKeyError {
     Io(#[from] io::Error),
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Stored {
-    keys: Wrapped,
-    envelope: Option<Envelope>,
-}
-
 /// The envelope of a data directory's master key, if it has one.
 pub(super) fn envelope_of(data: &Path, environment: &Environment) -> io::Result<Option<Envelope>> {
-    Ok(read::<Stored>(&*environment.files, &data.join(FILE))?.and_then(|stored| stored.envelope))
+    Ok(key_files::load(&*environment.files, data)?.and_then(|stored| stored.envelope))
 }
 
 /// Removes the keys of all other tables and partitions from the disk. Blocks.
@@ -81,9 +75,16 @@ pub fn prune_keys(
 ) -> io::Result<()> {
     let (files, Some(encryption)) = (&*environment.files, &environment.encryption) else { return Ok(()) };
     let _lock = files.lock(&data.join(LOCK))?;
-    let mut stored: Stored = read(files, &data.join(FILE))?.ok_or(io::ErrorKind::NotFound)?;
+    let mut stored = key_files::load(files, data)?.ok_or(io::ErrorKind::NotFound)?;
     encryption.prune(&mut stored.keys, tables, groups);
-    write(files, data, FILE, &stored)
+    key_files::save(files, data, &stored)
+}
+
+/// Writes a damaged file of keys again, from the other one. Returns whether a file was damaged. Blocks.
+pub fn restore_key_files(data: &Path, environment: &Environment) -> io::Result<bool> {
+    let files = &*environment.files;
+    let _lock = files.lock(&data.join(LOCK))?;
+    key_files::restore(files, data)
 }
 
 /// The encryption of a data directory; `None` if it is not encrypted. A new directory gets a data key if there is a master
@@ -97,8 +98,7 @@ pub fn encryption_of(
     let random = environment.random.clone();
     // Of two processes started at once, the second must find the key that the first has made.
     let _lock = keys.map(|_| files.lock(&data.join(LOCK))).transpose()?;
-    let stored: Option<Stored> = read(files, &data.join(FILE))?;
-    match (stored, keys) {
+    match (key_files::load(files, data)?, keys) {
         (None, None) => Ok(None),
         (Some(_), None) => Err(DataKeyError::NoMasterKey),
         (None, Some(MasterKeys { current, envelope, .. })) => {
@@ -106,21 +106,25 @@ pub fn encryption_of(
                 return Err(DataKeyError::Plain);
             }
             let (encryption, keys) = Encryption::new(current, random);
-            write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+            key_files::save(files, data, &Stored { keys, envelope: envelope.clone() })?;
             Ok(Some(encryption))
         }
         (Some(Stored { mut keys, envelope: before }), Some(MasterKeys { current, former, envelope })) => {
             if let Some(encryption) = Encryption::open(&keys, current, random.clone()) {
                 // The same key has another name now. If that is an alias, its move must be recognized.
                 if envelope.is_some() && *envelope != before {
-                    write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+                    key_files::save(files, data, &Stored { keys, envelope: envelope.clone() })?;
+                }
+                // A node must also start on a full disk.
+                if let Err(error) = key_files::restore(files, data) {
+                    tracing::warn!(%error, "could not write {FILE} or its spare copy");
                 }
                 return Ok(Some(encryption));
             }
             let opened = former.as_ref().and_then(|former| Encryption::open(&keys, former, random));
             let encryption = opened.ok_or(DataKeyError::WrongMasterKey)?;
             encryption.rewrap(&mut keys, current);
-            write(files, data, FILE, &Stored { keys, envelope: envelope.clone() })?;
+            key_files::save(files, data, &Stored { keys, envelope: envelope.clone() })?;
             tracing::info!("the data key is encrypted with the new master key");
             Ok(Some(encryption))
         }
@@ -162,5 +166,66 @@ mod tests {
         files.create_dir(&old.join("log/plain")).expect("created");
         let opened = encryption_of(old, Some(&keys("a", None)), &environment);
         assert!(matches!(opened, Err(DataKeyError::Plain)));
+    }
+
+    /// An encrypted data directory whose master key is "a".
+    struct Directory {
+        folder: tempfile::TempDir,
+        environment: Environment,
+    }
+
+    impl Directory {
+        fn new() -> Self {
+            let environment = Environment::production(Some(Engine::Memory), 0);
+            let directory = Self { folder: tempfile::tempdir().unwrap(), environment };
+            assert!(directory.opens_with("a", None));
+            directory
+        }
+
+        fn opens_with(&self, current: &str, former: Option<&str>) -> bool {
+            encryption_of(self.folder.path(), Some(&keys(current, former)), &self.environment).is_ok()
+        }
+
+        fn read(&self, name: &str) -> Vec<u8> {
+            std::fs::read(self.folder.path().join(name)).unwrap()
+        }
+
+        fn write(&self, name: &str, content: &[u8]) {
+            std::fs::write(self.folder.path().join(name), content).unwrap();
+        }
+    }
+
+    const SPARE_FILE: &str = "encryption.spare.json";
+
+    #[test]
+    fn either_file_of_keys_is_restored_from_the_other() {
+        let directory = Directory::new();
+        for name in [FILE, SPARE_FILE] {
+            let intact = directory.read(name);
+            let mut damaged_versions = vec![vec![0; intact.len()]];
+            for offset in [0, 60, intact.len() / 2] {
+                let mut flipped = intact.clone();
+                flipped[offset] ^= 1;
+                damaged_versions.push(flipped);
+            }
+            for damaged in damaged_versions {
+                directory.write(name, &damaged);
+                assert!(directory.opens_with("a", None));
+                assert!(directory.read(name) == intact, "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_outdated_spare_file_does_not_bring_back_a_former_master_key() {
+        let directory = Directory::new();
+        let outdated = directory.read(SPARE_FILE);
+        assert!(directory.opens_with("b", Some("a")));
+        directory.write(SPARE_FILE, &outdated);
+
+        assert!(!directory.opens_with("a", None));
+        assert!(directory.opens_with("b", None));
+        directory.write(FILE, b"");
+        assert!(directory.opens_with("b", None), "the start has updated the spare file");
     }
 }

@@ -14,6 +14,7 @@ mod data_key;
 mod environment;
 mod identity;
 mod join;
+mod key_files;
 mod kms;
 mod master_key;
 mod movable;
@@ -25,7 +26,7 @@ mod waits;
 
 pub use clock::Clock;
 pub(crate) use data_key::Envelope;
-pub use data_key::{DataKeyError, MasterKeys, encryption_of, prune_keys};
+pub use data_key::{DataKeyError, MasterKeys, encryption_of, prune_keys, restore_key_files};
 pub use environment::{Environment, Listening, Milliseconds, Stores, Work, default_cache_bytes};
 pub use identity::{Identity, is_damaged_file, nonce, read as read_json, write as write_json, write_bytes};
 pub use join::{JoinError, Joining};

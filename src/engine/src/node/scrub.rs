@@ -2,7 +2,7 @@
 //!
 //! In a *pass*, a node does three things:
 //!
-//! 1. It verifies `node.json`, and the segments of its log.
+//! 1. It verifies `node.json`, the files of its keys, and the segments of its log.
 //! 2. It verifies the files of its item store.
 //! 3. It has the replicas of each partition compared whose preferred leader it is (`digests`).
 //!

@@ -14,6 +14,7 @@ use watertable_core::{
         id::{GroupId, NodeId},
     },
 };
+use watertable_runtime::restore_key_files;
 
 use super::digests::{AskForDigests, DigestState, Distrust, GetDigest};
 use crate::node::{Node, routing::partition::ask_replica};
@@ -45,6 +46,9 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
         if !is_identity_intact {
             identity_file.restore().await;
         }
+        if node.environment().encryption.is_some() {
+            verify_key_files(node).await;
+        }
     };
     let verifying = async {
         verify_log(node, is_urgent).await;
@@ -60,6 +64,23 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
         });
         groups.extend(children);
     }
+}
+
+/// Restores a damaged file of keys, and keeps trying until that has succeeded.
+async fn verify_key_files(node: &Node) {
+    let was_damaged = loop {
+        let shared = node.shared.clone();
+        let restoring =
+            node.environment().blocking(move || restore_key_files(&shared.data, &shared.environment));
+        match restoring.await.flatten() {
+            Ok(was_damaged) => break was_damaged,
+            Err(error) => {
+                tracing::error!(%error, "could not check or restore encryption.json; do not restart this node")
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    };
+    node.shared.scrubs.update(|pass| pass.damaged_files += u64::from(was_damaged));
 }
 
 async fn verify_log(node: &Node, is_urgent: bool) {
