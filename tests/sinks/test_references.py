@@ -202,6 +202,44 @@ def test_a_retry_writes_exactly_the_rows_that_postgresql_accepts(node, postgres)
     assert rows["old"]["n"] == 1
 
 
+def test_a_retry_writes_rows_that_are_valid_only_together_beside_a_bad_row(node, postgres):
+    table = Table(node, {"id": "a", "code": "1"}, {"id": "z", "code": "2"})
+    flags = ["--column", "up:text", "--column", "code:text", *table.on_failure]
+    table.sink(postgres, *flags)
+    postgres.sql(f"ALTER TABLE {table} ADD UNIQUE (code) DEFERRABLE INITIALLY DEFERRED")
+    postgres.sql(f"ALTER TABLE {table} ADD FOREIGN KEY (up) REFERENCES {table} DEFERRABLE INITIALLY DEFERRED")
+    with refusing_all(postgres, table):
+        table.put({"id": "a", "code": "2"}, {"id": "z", "code": "1"})
+        table.put({"id": "b", "up": "y"}, {"id": "y", "up": "b"})
+        table.put({"id": "m", "up": "nobody"})
+        table.sink(postgres, *flags)
+
+    table.retry(postgres, code=1)
+    assert table.failed_ids() == ["m"]
+    codes = {item["id"]: item.get("code") for item in postgres.items(table)}
+    assert codes == {"a": "2", "b": None, "y": None, "z": "1"}
+
+
+def test_a_retry_leaves_out_only_the_row_that_a_deferred_trigger_refuses(node, postgres):
+    shop = Shop(node, postgres)
+    orders = shop.orders
+    postgres.sql(
+        f"CREATE FUNCTION check_{orders}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
+        "IF NEW.customer = 'bob' THEN RAISE 'this customer is barred'; END IF; RETURN NULL; END $$"
+    )
+    postgres.sql(
+        f"CREATE CONSTRAINT TRIGGER is_allowed AFTER INSERT ON {orders} "
+        f"DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION check_{orders}()"
+    )
+    with refusing_all(postgres, orders):
+        orders.put({"id": "barred", "customer": "bob"}, {"id": "good", "customer": "ann"})
+        shop.sink(*orders.on_failure)
+
+    node.run("sink", "retry", shop.customers, orders, "--to", postgres.url, *orders.on_failure, code=1)
+    assert shop.errors() == {"barred": "this customer is barred"}
+    assert {item["id"] for item in postgres.items(orders)} == {"first", "good"}
+
+
 def test_a_sink_that_waits_for_a_moment_is_reported_as_blocked(node, postgres, start):
     shop = Shop(node, postgres, by_trigger=True)
     with refusing_all(postgres, shop.orders):

@@ -5,7 +5,11 @@
 //!
 //! The transaction already has the stream's changes, and those may need a retried row. Bisection works only if the transaction
 //! passes without the changes under test. So a trial first finds and writes the needed rows.
+//!
+//! Bisection separates rows that are valid only together, and takes long if many rows are needed. So a trial begins with a shortcut:
+//! it leaves out only the rows whose values PostgreSQL's errors name, and writes all others together.
 
+use serde_json::{Map, Value};
 use tokio_postgres::Client;
 
 use super::{Postgres, cause, is_deferred_violation, is_storable};
@@ -21,6 +25,8 @@ const HAS_DEFERRED_CONSTRAINTS: &str = "SELECT EXISTS (SELECT FROM pg_trigger \
 
 /// A row may fail only because the row that it refers to comes later. So the failed rows are tried again, up to this often.
 const ROUNDS_MAX: usize = 4;
+/// The shortcut writes nearly all rows again for each error. It gives up after this many errors.
+const NAMED_ERRORS_MAX: usize = 32;
 
 /// A retried change, with its table.
 #[derive(Clone, Copy)]
@@ -53,6 +59,31 @@ pub(super) async fn find<'a>(
     Ok(violations.into_iter().map(refusal).collect())
 }
 
+/// The columns and values in an error such as "Key (shop, customer)=(7, ann) is not present". This is only a guess: PostgreSQL does not quote
+/// the values, and the error of a trigger has any form.
+fn named_values(error: &str) -> Vec<(&str, &str)> {
+    let parse = || {
+        let (before, after) = error.split_once(")=(")?;
+        let (_, columns) = before.rsplit_once('(')?;
+        let (values, _) = after.split_once(") ")?;
+        let columns = columns.split(", ").map(|column| column.trim_matches('"'));
+        Some(columns.zip(values.split(", ")).collect())
+    };
+    parse().unwrap_or_default()
+}
+
+/// Whether the item of a change has all of these attributes with these values. A column has the name of its attribute.
+fn has_values(change: &Change, values: &[(&str, &str)]) -> bool {
+    let item = change.body.as_deref().and_then(|body| serde_json::from_str::<Map<String, Value>>(body).ok());
+    let Some(item) = item else { return false };
+    let has_value = |(name, value): &(&str, &str)| match item.get(*name) {
+        Some(Value::String(text)) => text == value,
+        Some(other) => serde_json::from_str::<Value>(value).is_ok_and(|parsed| parsed == *other),
+        None => false,
+    };
+    !values.is_empty() && values.iter().all(has_value)
+}
+
 /// Writes that are all rolled back in the end.
 struct Trial<'p> {
     postgres: &'p Postgres<'p>,
@@ -67,10 +98,9 @@ impl Trial<'_> {
     }
 
     /// Returns nothing if no choice of candidates was found that passes. The commit then fails, and shows the error.
-    async fn run<'a>(&self, mut waiting: Vec<Candidate<'a>>) -> Result<Vec<Violation<'a>>, Error> {
-        if self.error_with(&waiting).await?.is_none() {
-            return Ok(Vec::new());
-        }
+    async fn run<'a>(&self, candidates: Vec<Candidate<'a>>) -> Result<Vec<Violation<'a>>, Error> {
+        let Some(error) = self.error_with(&candidates).await? else { return Ok(Vec::new()) };
+        let mut waiting = self.write_all_but_suspects(&candidates, error).await?.unwrap_or(candidates);
         while let Some(error) = self.error_with(&[]).await? {
             let Some(position) = self.find_needed(&waiting, &error).await? else { return Ok(Vec::new()) };
             self.write(&[waiting.remove(position)]).await?;
@@ -86,6 +116,31 @@ impl Trial<'_> {
             waiting = violations.iter().map(|(candidate, _)| *candidate).collect();
         }
         Ok(violations)
+    }
+
+    /// Leaves out the candidates that `error` names, and those that the following errors name, until the transaction passes.
+    /// Then writes the others, and returns the ones that were left out. `None`: the shortcut has failed, and nothing is written.
+    async fn write_all_but_suspects<'a>(
+        &self,
+        candidates: &[Candidate<'a>],
+        mut error: String,
+    ) -> Result<Option<Vec<Candidate<'a>>>, Error> {
+        let mut others = candidates.to_vec();
+        let mut suspects = Vec::new();
+        for _ in 0..NAMED_ERRORS_MAX {
+            let values = named_values(&error);
+            let named: Vec<_> = others.extract_if(.., |other| has_values(other.change, &values)).collect();
+            if named.is_empty() {
+                break;
+            }
+            suspects.extend(named);
+            let Some(next_error) = self.error_with(&others).await? else {
+                self.write(&others).await?;
+                return Ok(Some(suspects));
+            };
+            error = next_error;
+        }
+        Ok(None)
     }
 
     /// The position of the first candidate with which `error` goes away. Changes nothing.
@@ -163,5 +218,19 @@ impl Trial<'_> {
             self.postgres.execute(&statements.upsert, &items, &mut Written::default()).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_names_columns_with_their_values() {
+        let orphan =
+            r#"violates "fk" (Key ("Shop", customer)=(7, ann) is not present in table "customers".)"#;
+        assert_eq!(named_values(orphan), [("Shop", "7"), ("customer", "ann")]);
+        assert_eq!(named_values("duplicate key (Key (code)=(x) already exists.)"), [("code", "x")]);
+        assert_eq!(named_values("no such customer"), []);
     }
 }
