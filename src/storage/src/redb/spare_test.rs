@@ -114,7 +114,11 @@ fn no_lost_block_costs_more_than_the_item_in_it() {
 
 #[test]
 fn flipped_bits_in_the_header_bring_back_no_earlier_commit() {
-    let intact = Fixture::new();
+    let store = Fixture::new();
+    let items = store.open();
+    set_state(&*items, "newer");
+    // The copy is what a crash leaves: its last two commits have different states.
+    let intact = store.copy();
     // The header's tenth byte says which of its two commits is the later one.
     let flips: [&[u64]; 9] = [&[0], &[9], &[13], &[20], &[80], &[200], &[9, 10], &[9, 2000], &[9, 80, 200]];
     let content = fs::read(intact.path(WHOLE)).unwrap();
@@ -124,7 +128,7 @@ fn flipped_bits_in_the_header_bring_back_no_earlier_commit() {
             let offset = sealed::HEADER_OFFSET + within;
             damaged.overwrite(offset, &[content[offset as usize] ^ 1]);
         }
-        assert_eq!(damaged.lost_items("last"), 0, "bytes {bytes:?}");
+        assert_eq!(damaged.lost_items("newer"), 0, "bytes {bytes:?}");
     }
 }
 
