@@ -86,6 +86,24 @@ pub struct Wrapped {
     table_keys: String,
 }
 
+impl Wrapped {
+    /// Whether these keys come from a rotation or a pruning of `other`, and not from damage to `other`. Needs no master key.
+    ///
+    /// Both operations encrypt a whole text with a new nonce, which changes it from end to end. Damage leaves at least one end as it was.
+    pub fn is_rewrite_of(&self, other: &Self) -> bool {
+        let pairs = [(&self.data_key, &other.data_key), (&self.table_keys, &other.table_keys)];
+        let changed: Vec<_> = pairs.into_iter().filter(|(text, other)| text != other).collect();
+        !changed.is_empty() && changed.into_iter().all(|(text, other)| !share_an_end(text, other))
+    }
+}
+
+fn share_an_end(one: &str, other: &str) -> bool {
+    /// So many characters of base64 do not match by chance.
+    const END: usize = 16;
+    let (one, other) = (one.as_bytes(), other.as_bytes());
+    one.first_chunk::<END>() == other.first_chunk() || one.last_chunk::<END>() == other.last_chunk()
+}
+
 #[derive(Serialize, Deserialize)]
 struct TableKeys {
     /// For the items of each table.

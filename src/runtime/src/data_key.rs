@@ -3,14 +3,12 @@
 use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
-use watertable_encryption::{Encryption, MasterKey, Needed};
+use watertable_encryption::{Encryption, MasterKey};
 
 use super::{
     Environment,
-    key_files::{self, FILE, Stored},
+    key_files::{self, FILE, LOCK, Stored},
 };
-
-const LOCK: &str = "encryption.lock";
 
 /// The master keys that an operator gives a node.
 #[derive(Clone, Debug)]
@@ -66,27 +64,6 @@ pub(super) fn envelope_of(data: &Path, environment: &Environment) -> io::Result<
     Ok(key_files::load(&*environment.files, data)?.and_then(|stored| stored.envelope))
 }
 
-/// Removes the keys of all other tables and partitions from the disk. Blocks.
-pub fn prune_keys(
-    data: &Path,
-    environment: &Environment,
-    tables: &Needed,
-    groups: &Needed,
-) -> io::Result<()> {
-    let (files, Some(encryption)) = (&*environment.files, &environment.encryption) else { return Ok(()) };
-    let _lock = files.lock(&data.join(LOCK))?;
-    let mut stored = key_files::load(files, data)?.ok_or(io::ErrorKind::NotFound)?;
-    encryption.prune(&mut stored.keys, tables, groups);
-    key_files::save(files, data, &stored)
-}
-
-/// Writes a damaged file of keys again, from the other one. Returns whether a file was damaged. Blocks.
-pub fn restore_key_files(data: &Path, environment: &Environment) -> io::Result<bool> {
-    let files = &*environment.files;
-    let _lock = files.lock(&data.join(LOCK))?;
-    key_files::restore(files, data)
-}
-
 /// The encryption of a data directory; `None` if it is not encrypted. A new directory gets a data key if there is a master
 /// key.
 pub fn encryption_of(
@@ -114,9 +91,9 @@ pub fn encryption_of(
                 // The same key has another name now. If that is an alias, its move must be recognized.
                 if envelope.is_some() && *envelope != before {
                     key_files::save(files, data, &Stored { keys, envelope: envelope.clone() })?;
-                }
-                // A node must also start on a full disk.
-                if let Err(error) = key_files::restore(files, data) {
+                } else if let Err(error) = key_files::restore(files, data, &Stored { keys, envelope: before })
+                {
+                    // A node must also start on a full disk.
                     tracing::warn!(%error, "could not write {FILE} or its spare copy");
                 }
                 return Ok(Some(encryption));
@@ -208,12 +185,50 @@ mod tests {
                 flipped[offset] ^= 1;
                 damaged_versions.push(flipped);
             }
+            // An escape shifts all later characters of a text.
+            let mut escaped = intact.clone();
+            escaped[intact.len() / 2..][..2].copy_from_slice(br"\/");
+            damaged_versions.push(escaped);
+            let mut overwritten = intact.clone();
+            overwritten[intact.len() / 2..][..100].fill(b'A');
+            damaged_versions.push(overwritten);
+
             for damaged in damaged_versions {
                 directory.write(name, &damaged);
                 assert!(directory.opens_with("a", None));
                 assert!(directory.read(name) == intact, "{name}");
             }
         }
+    }
+
+    #[test]
+    fn a_missing_file_of_keys_is_restored() {
+        let directory = Directory::new();
+        let intact = directory.read(FILE);
+        std::fs::remove_file(directory.folder.path().join(FILE)).unwrap();
+        assert!(directory.opens_with("a", None));
+        assert!(directory.read(FILE) == intact);
+    }
+
+    #[test]
+    fn a_running_node_restores_both_files_of_keys_as_they_were_last_pruned() {
+        let directory = Directory::new();
+        let data = directory.folder.path();
+        let mut environment = directory.environment.clone();
+        environment.encryption = encryption_of(data, Some(&keys("a", None)), &environment).unwrap();
+        let key_files = key_files::KeyFiles::open(data, &environment).unwrap().unwrap();
+        let needed = watertable_encryption::Needed { live: [2].into(), last: 2 };
+        key_files.prune(&needed, &needed).unwrap();
+        let pruned = directory.read(FILE);
+        assert!(!key_files.restore().unwrap());
+
+        let mut overwritten = pruned.clone();
+        overwritten[pruned.len() / 2..][..8].fill(b'A');
+        directory.write(FILE, &overwritten);
+        directory.write(SPARE_FILE, b"");
+        assert!(key_files.restore().unwrap());
+        assert!(directory.read(FILE) == pruned);
+        assert!(!key_files.restore().unwrap());
     }
 
     #[test]

@@ -26,10 +26,11 @@ mod waits;
 
 pub use clock::Clock;
 pub(crate) use data_key::Envelope;
-pub use data_key::{DataKeyError, MasterKeys, encryption_of, prune_keys, restore_key_files};
+pub use data_key::{DataKeyError, MasterKeys, encryption_of};
 pub use environment::{Environment, Listening, Milliseconds, Stores, Work, default_cache_bytes};
 pub use identity::{Identity, is_damaged_file, nonce, read as read_json, write as write_json, write_bytes};
 pub use join::{JoinError, Joining};
+pub use key_files::KeyFiles;
 pub use master_key::{KeySource, KeySourceError};
 pub use pulse::Pulse;
 pub use readiness::Readiness;

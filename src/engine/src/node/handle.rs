@@ -25,7 +25,7 @@ use watertable_core::{
 use watertable_log::Log;
 use watertable_net::{http_client::HttpClient, peers::Peers, tls::Tls};
 use watertable_raft::{Group, Role, Throttle};
-use watertable_runtime::{Clock, Environment, Identity, Pulse, Readiness, Tasks};
+use watertable_runtime::{Clock, Environment, Identity, KeyFiles, Pulse, Readiness, Tasks};
 use watertable_storage::{Items, SpillingScratch};
 use watertable_wire::rpc::Secrets;
 
@@ -59,6 +59,8 @@ pub struct Node {
 pub(super) struct Shared {
     pub identity: Identity,
     pub identity_file: IdentityFile,
+    /// Absent if the node is not encrypted.
+    pub key_files: Option<Arc<KeyFiles>>,
     /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
     /// The origins of web pages that may use this node while there are no access keys.

@@ -24,8 +24,8 @@ use watertable_net::{
 };
 use watertable_raft::{self as raft, Group, LogStore, Throttle};
 use watertable_runtime::{
-    Clock, DataKeyError, Environment, Identity, JoinError, Listening, MasterKeys, Other, Pulse, Readiness,
-    Tasks, encryption_of,
+    Clock, DataKeyError, Environment, Identity, JoinError, KeyFiles, Listening, MasterKeys, Other, Pulse,
+    Readiness, Tasks, encryption_of,
 };
 use watertable_storage as storage;
 use watertable_wire::rpc::{Io, Secret, stands_for_all};
@@ -220,10 +220,12 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
     let unconfirmed = Unconfirmed::load_or_reset(&environment, &data);
     let unconfirmed = unconfirmed.map_err(io_error("the data directory cannot be read"))?;
+    let key_files = KeyFiles::open(&data, &environment).map_err(DataKeyError::Io)?;
     let (reporter, reports) = Reporter::new();
     let shared = Shared {
         identity,
         identity_file: IdentityFile::new(environment.clone(), data.clone(), stored_identity),
+        key_files: key_files.map(Arc::new),
         insecure_grpc: settings.insecure_grpc,
         cors: settings.cors.clone(),
         admission: AdmissionControl::new(metrics.clone()),

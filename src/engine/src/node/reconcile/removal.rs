@@ -16,7 +16,6 @@ use watertable_core::{
 use watertable_encryption::Needed;
 use watertable_log::Log;
 use watertable_raft::read_partition_state;
-use watertable_runtime::prune_keys;
 use watertable_storage as storage;
 
 use crate::node::Node;
@@ -118,7 +117,7 @@ pub(super) async fn remove_unused_keys(node: &Node, catalog: &Catalog) -> bool {
     let pruned = node.environment().flushing(move || {
         // After a crash, the store could not finish a removal whose items it cannot decrypt.
         shared.items.flush().map_err(io::Error::other)?;
-        prune_keys(&shared.data, &shared.environment, &tables, &groups)
+        shared.key_files.as_ref().map_or(Ok(()), |key_files| key_files.prune(&tables, &groups))
     });
     let pruned = pruned.await.flatten();
     match &pruned {

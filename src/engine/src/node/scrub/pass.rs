@@ -14,7 +14,6 @@ use watertable_core::{
         id::{GroupId, NodeId},
     },
 };
-use watertable_runtime::restore_key_files;
 
 use super::digests::{AskForDigests, DigestState, Distrust, GetDigest};
 use crate::node::{Node, routing::partition::ask_replica};
@@ -46,9 +45,7 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
         if !is_identity_intact {
             identity_file.restore().await;
         }
-        if node.environment().encryption.is_some() {
-            verify_key_files(node).await;
-        }
+        verify_key_files(node).await;
     };
     let verifying = async {
         verify_log(node, is_urgent).await;
@@ -68,10 +65,10 @@ pub(super) async fn run(node: &Node, is_urgent: bool) {
 
 /// Restores a damaged file of keys, and keeps trying until that has succeeded.
 async fn verify_key_files(node: &Node) {
+    let Some(key_files) = &node.shared.key_files else { return };
     let was_damaged = loop {
-        let shared = node.shared.clone();
-        let restoring =
-            node.environment().blocking(move || restore_key_files(&shared.data, &shared.environment));
+        let key_files = key_files.clone();
+        let restoring = node.environment().blocking(move || key_files.restore());
         match restoring.await.flatten() {
             Ok(was_damaged) => break was_damaged,
             Err(error) => {
