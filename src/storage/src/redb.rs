@@ -274,9 +274,16 @@ impl Redb {
             return;
         }
         let mut writer = self.writer();
+        if self.settings.has_failed_read.load(Ordering::Acquire) {
+            self.reopen(&mut writer);
+            // Until now, new views have waited for the writer. They would otherwise be of the failed database.
+            self.settings.has_failed_read.store(false, Ordering::Release);
+        }
+    }
+
+    fn reopen(&self, writer: &mut Writer) {
         // After a failed write or sync, the system may show data that the disk does not have.
-        let has_failed_write = matches!(self.failure.get(), Some(Trouble::Failed(_)));
-        if !self.settings.has_failed_read.swap(false, Ordering::AcqRel) || has_failed_write {
+        if matches!(self.failure.get(), Some(Trouble::Failed(_))) {
             return;
         }
         // Only a database that has failed for good is sure never to touch the file again.

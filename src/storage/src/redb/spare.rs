@@ -37,7 +37,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use self::{
     mirror::Mirror,
     rehearsal::{Depth, rehearse},
-    restoration::differing_blocks,
+    restoration::{differing_blocks, is_blank},
 };
 pub(super) use self::{mirror::Watched, restoration::restore};
 use super::{Settings, WHOLE, sealed};
@@ -116,7 +116,7 @@ impl Spare {
             blocks.extend(seals.map(|seals| (offset, seals)));
         }
         save(&settings.directory, &blocks).map_err(io(DOING))?;
-        *self.mirror() = Mirror::new(inode, blocks);
+        self.mirror().reduce_to(inode, blocks);
         Ok(())
     }
 
@@ -137,7 +137,9 @@ impl Spare {
         };
         let path = settings.directory.join(WHOLE);
         let file = File::open(&path).map_err(io(DOING))?;
-        let differing = differing_blocks(&file, spare).map_err(io(DOING))?;
+        let mut differing = differing_blocks(&file, spare).map_err(io(DOING))?;
+        // Between two commits, redb may write free pages, and so change their seals.
+        differing.retain(|offset, _| !sealed::is_block_of_seals(*offset) || is_blank(&file, *offset));
         let Some(offset) = differing.keys().next() else { return Ok(()) };
         let what = format!("differs from its spare block at offset {offset}");
         Err(Error::Corrupt { doing: DOING, source: Damage::File { path, what } })

@@ -216,6 +216,18 @@ fn a_check_of_the_files_finds_a_lost_header() {
 }
 
 #[test]
+fn a_check_of_the_files_accepts_new_seals_of_free_pages() {
+    let store = Fixture::new();
+    let items = store.open();
+    let last_seals = store.spare().into_keys().rfind(|offset| sealed::is_block_of_seals(*offset)).unwrap();
+    store.overwrite(last_seals + BLOCK_BYTES as u64 - 32, &[0xa5; 28]);
+    assert!(items.repair().verify_file(None).unwrap().is_none());
+
+    store.overwrite(0, &[0; BLOCK_BYTES]);
+    assert!(matches!(items.repair().verify_file(None), Err(Error::Corrupt { .. })));
+}
+
+#[test]
 fn a_check_of_the_files_replaces_damaged_spare_blocks() {
     let store = Fixture::new();
     let items = store.open();

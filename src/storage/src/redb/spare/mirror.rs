@@ -27,6 +27,16 @@ impl Mirror {
         Self { inode, blocks, blocks_max }
     }
 
+    /// Keeps only the spare blocks. A block that redb has written since it was copied keeps its newer content.
+    pub(super) fn reduce_to(&mut self, inode: u64, mut spare: Blocks) {
+        for (offset, block) in &mut spare {
+            if let Some(newest) = self.blocks.get(offset).filter(|_| inode == self.inode) {
+                block.clone_from(newest);
+            }
+        }
+        *self = Self::new(inode, spare);
+    }
+
     /// The blocks that are known of a file.
     pub(super) fn blocks_of(&self, inode: u64) -> Blocks {
         if inode == self.inode { self.blocks.clone() } else { Blocks::new() }

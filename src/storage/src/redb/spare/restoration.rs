@@ -83,7 +83,7 @@ fn is_same_commit(header: &[u8], spare_header: &[u8]) -> bool {
 }
 
 /// Whether a block is unreadable or all zeros. No commit writes such a block.
-fn is_blank(file: &File, offset: u64) -> bool {
+pub(super) fn is_blank(file: &File, offset: u64) -> bool {
     read_unless_lost(file, offset).is_ok_and(|block| block.is_none_or(|block| is_all_zeros(&block)))
 }
 
