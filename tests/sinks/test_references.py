@@ -211,7 +211,7 @@ def test_a_retry_writes_rows_that_are_valid_only_together_beside_a_bad_row(node,
     with refusing_all(postgres, table):
         table.put({"id": "a", "code": "2"}, {"id": "z", "code": "1"})
         table.put({"id": "b", "up": "y"}, {"id": "y", "up": "b"})
-        table.put({"id": "m", "up": "nobody"})
+        table.put({"id": "m", "up": "Doe, John"})
         table.sink(postgres, *flags)
 
     table.retry(postgres, code=1)

@@ -66,16 +66,21 @@ fn named_values(error: &str) -> Vec<(&str, &str)> {
         let (before, after) = error.split_once(")=(")?;
         let (_, columns) = before.rsplit_once('(')?;
         let (values, _) = after.split_once(") ")?;
-        let columns = columns.split(", ").map(|column| column.trim_matches('"'));
-        Some(columns.zip(values.split(", ")).collect())
+        let columns: Vec<&str> = columns.split(", ").map(|column| column.trim_matches('"')).collect();
+        // The last value may contain the separator.
+        let values = values.splitn(columns.len(), ", ");
+        Some(columns.into_iter().zip(values).collect())
     };
     parse().unwrap_or_default()
 }
 
 /// Whether the item of a change has all of these attributes with these values. A column has the name of its attribute.
+/// Of a deleted item, only the key is known.
 fn has_values(change: &Change, values: &[(&str, &str)]) -> bool {
-    let item = change.body.as_deref().and_then(|body| serde_json::from_str::<Map<String, Value>>(body).ok());
-    let Some(item) = item else { return false };
+    let Some(body) = &change.body else {
+        return change.key.0.iter().eq(values.iter().map(|(_, value)| value));
+    };
+    let Ok(item) = serde_json::from_str::<Map<String, Value>>(body) else { return false };
     let has_value = |(name, value): &(&str, &str)| match item.get(*name) {
         Some(Value::String(text)) => text == value,
         Some(other) => serde_json::from_str::<Value>(value).is_ok_and(|parsed| parsed == *other),
@@ -231,6 +236,7 @@ mod tests {
             r#"violates "fk" (Key ("Shop", customer)=(7, ann) is not present in table "customers".)"#;
         assert_eq!(named_values(orphan), [("Shop", "7"), ("customer", "ann")]);
         assert_eq!(named_values("duplicate key (Key (code)=(x) already exists.)"), [("code", "x")]);
+        assert_eq!(named_values("(Key (name)=(Doe, John) already exists.)"), [("name", "Doe, John")]);
         assert_eq!(named_values("no such customer"), []);
     }
 }
