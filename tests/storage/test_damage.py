@@ -1,5 +1,6 @@
 """Nodes whose item stores are damaged, and have the only copy of their other tables."""
 
+import concurrent.futures
 import contextlib
 import secrets
 import shutil
@@ -66,6 +67,20 @@ def test_damage_is_reported_after_a_restart(node):
     with node:
         assert metric(node, "storage_damaged")
         assert node.scan("kept", ConsistentRead=True) == KEPT
+
+
+def test_failed_reads_of_the_damaged_table_do_not_fail_scans_of_the_other(node):
+    def meet_damage():
+        for _ in range(10):
+            with fails("InternalServerError"):
+                list(client.get_paginator("scan").paginate(TableName="bad"))
+
+    with node, concurrent.futures.ThreadPoolExecutor(1) as thread:
+        client = without_retries(node)
+        failing = thread.submit(meet_damage)
+        while not failing.done():
+            assert client.scan(TableName="kept", ConsistentRead=True)["Count"] == len(KEPT)
+        failing.result()
 
 
 def test_a_node_keeps_its_only_copy_while_its_catalog_catches_up(tmp_path):

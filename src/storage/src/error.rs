@@ -99,6 +99,13 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// Whether a read has failed only because of another operation's failure. The same read may succeed on a new view.
+    pub fn is_interrupted(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::Interrupted)
+    }
+}
+
 /// Takes an engine's panic for damage.
 pub(crate) fn catch_damage<T>(
     doing: &'static str,

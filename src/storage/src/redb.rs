@@ -592,7 +592,9 @@ impl TablesView for RedbView {
 fn failed(doing: &'static str) -> impl FnOnce(::redb::Error) -> Error {
     move |error| match error {
         ::redb::Error::Io(source) if !Damage::explains(&source) => Error::Io { doing, source },
-        error @ ::redb::Error::PreviousIo => Error::Io { doing, source: io::Error::other(error) },
+        error @ ::redb::Error::PreviousIo => {
+            Error::Io { doing, source: io::Error::new(io::ErrorKind::Interrupted, error) }
+        }
         error => Error::Corrupt { doing, source: Damage::Redb(Box::new(error)) },
     }
 }

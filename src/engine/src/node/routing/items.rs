@@ -27,12 +27,13 @@ use watertable_core::{
         part_of, table_and_hash,
     },
 };
-use watertable_storage::Items;
+use watertable_storage::{self as storage, Items};
 
 use super::{
     attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW, caller_deadline},
     damaged_pages,
     page_round::PageRound,
+    partition::has_other_holders,
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
     wire::AnyRequest,
@@ -191,9 +192,15 @@ impl PartitionRequest for ItemPageRequest {
                     return Ok(short);
                 }
             }
-            let read_to_damage = move |items: &dyn Items| match read(items, limits)
-                .map_err(Error::unreadable_items)
-            {
+            let is_only_replica = !has_other_holders(node, replica.group.id());
+            let classify = move |error: partition::Error<storage::Error>| match error {
+                // `Damaged` would end the request, although this range may be intact.
+                partition::Error::View(error) if is_only_replica && error.is_interrupted() => {
+                    Error::unavailable("the item store is being opened again after a failed read")
+                }
+                error => Error::unreadable_items(error),
+            };
+            let read_to_damage = move |items: &dyn Items| match read(items, limits).map_err(classify) {
                 Err(Error::Damaged) => damaged_pages::shorter_page(limits, |limits| read(items, limits).ok())
                     .ok_or(Error::Damaged),
                 page => page,

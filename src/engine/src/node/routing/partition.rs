@@ -84,7 +84,7 @@ async fn ask_each_replica<R: PartitionRequest>(
 }
 
 /// Whether a partition has more than one replica, so that a retry may get around damage.
-fn has_other_holders(node: &Node, group: GroupId) -> bool {
+pub(super) fn has_other_holders(node: &Node, group: GroupId) -> bool {
     node.catalog().partitions.get(&group).is_some_and(|partition| partition.holders().len() > 1)
 }
 
