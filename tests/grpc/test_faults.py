@@ -64,7 +64,8 @@ def test_a_program_that_resumes_at_its_saved_position_replaces_its_former_member
     agent("put", **table, item=item("a", 2))
     assert numbers(agent("consume", **table, **saving, count=1, position=position)["items"]) == [2]
     former.process.send_signal(signal.SIGCONT)
-    assert former.receive()["error"] == "Rejected", "after Unavailable, it would replace the other in turn"
+    answer = former.receive()
+    assert answer["error"] == "Rejected", f"after Unavailable, it would replace the other in turn: {answer}"
 
 
 def test_each_write_counts_once_and_each_change_comes_in_order(cluster, start):
