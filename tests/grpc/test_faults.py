@@ -57,9 +57,15 @@ def test_a_program_that_resumes_at_its_saved_position_replaces_its_former_member
     saving = {"name": "saver", "acknowledge": True, "positions": True}
     agent("put", **table, item=item("a", 1))
     position = agent("consume", **table, **saving, count=1)["position"]
+
+    def members():
+        return cluster.json("consumer", "list", table["table"])[0]["members"]
+
+    # A member leaves after its call has ended. The next wait must not take the first member for the second.
+    until("the first member has left", lambda: not members())
     former = start(agent.language)
     former.send("consume", **table, **saving, count=10**6)
-    until("it has joined", lambda: cluster.json("consumer", "list", table["table"])[0]["members"])
+    until("the second member has joined", members)
     former.process.send_signal(signal.SIGSTOP)
     agent("put", **table, item=item("a", 2))
     assert numbers(agent("consume", **table, **saving, count=1, position=position)["items"]) == [2]

@@ -334,6 +334,11 @@ fn rebalance(assigned: &mut BTreeMap<u64, Vec<ShardKey>>, mut unassigned: Vec<Sh
 }
 
 impl ConsumerShard {
+    /// The first epoch of the incarnation that a member begins when it creates or repositions a consumer.
+    pub fn first_epoch(member: u64) -> u64 {
+        member << 32
+    }
+
     /// The upper half of an epoch. It differs each time the consumer is created or repositioned.
     pub fn incarnation(epoch: u64) -> u32 {
         (epoch >> 32) as u32
@@ -493,7 +498,8 @@ impl Catalog {
             return Err(Refusal::Invalid(why.to_owned()));
         }
         if !exists || is_exclusive || start == ConsumerStart::Position {
-            let incarnation = if self.format >= format::PROGRESS { member << 32 } else { 0 };
+            let incarnation =
+                if self.format >= format::PROGRESS { ConsumerShard::first_epoch(member) } else { 0 };
             // The program may have used items that were copied after its position, as if the shards had had other owners.
             let resumes = is_exclusive && start == ConsumerStart::Position;
             let epoch = incarnation + if resumes { u64::from(ENDED_BY_FIRST_OWNER) + 1 } else { 0 };

@@ -36,6 +36,7 @@ use self::{
     demand::Delivery,
     member::{ExclusiveStart, Member, MemberEvent, MemberRequest},
     position::TablePosition,
+    replacement::Succession,
 };
 use super::{
     Error, Feeds, Lag, check_interval, is_at_risk, lock,
@@ -279,7 +280,8 @@ impl Feeds {
             return Err(Error::unavailable("the table is being restored or imported"));
         }
         let timeline = ReadTimeline::of(table);
-        let exists = catalog.consumers.contains_key(&(table.id, options.name.clone()));
+        let before_join = catalog.consumers.get(&(table.id, options.name.clone()));
+        let exists = before_join.is_some();
         let (streams, positions) =
             if exists && !options.is_exclusive && options.start != ConsumerStart::Position {
                 (None, BTreeMap::new())
@@ -317,10 +319,9 @@ impl Feeds {
         };
         let (requests, inbox) = mpsc::channel(MESSAGES_MAX);
         let (outbox, events) = mpsc::channel(MESSAGES_MAX);
-        self.node.spawn(
-            "consumer",
-            Member::new(registration, table, timeline, created, start, interval, options).run(inbox, outbox),
-        );
+        let succession = Succession::new(member, before_join.and_then(Consumer::incarnation));
+        let member = Member::new(registration, table, timeline, created, start, interval, options);
+        self.node.spawn("consumer", member.run(succession, inbox, outbox));
         Ok(Membership { requests, events })
     }
 

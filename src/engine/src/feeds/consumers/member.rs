@@ -34,7 +34,7 @@ use super::{
     idle,
     owned::{OutgoingBatch, OwnedShard, ReadResponse},
     position::TablePosition,
-    replacement::is_replaced,
+    replacement::Succession,
     resolved::{ResolvedTime, ResolvedTimes},
 };
 use crate::feeds::{
@@ -237,10 +237,11 @@ impl Member {
     /// Serves the program until it disconnects or the consumer ends, then leaves the consumer.
     pub(crate) async fn run(
         mut self,
+        succession: Succession,
         inbox: mpsc::Receiver<MemberRequest>,
         outbox: mpsc::Sender<Result<MemberEvent, Error>>,
     ) {
-        let served = self.serve(inbox, &outbox).await;
+        let served = self.serve(succession, inbox, &outbox).await;
         // However slowly the program reads: it would take an end without the error for that of the stream.
         let report = async move {
             if let Err(error) = served {
@@ -262,13 +263,13 @@ impl Member {
 
     async fn serve(
         &mut self,
+        mut succession: Succession,
         mut inbox: mpsc::Receiver<MemberRequest>,
         outbox: &mpsc::Sender<Result<MemberEvent, Error>>,
     ) -> Result<(), Error> {
         let (table_id, _) = self.key;
         let mut catalog = self.feeds.node.watch_catalog();
         let mut cut_off = std::pin::pin!(self.feeds.node.clone().until_member_is_cut_off(table_id));
-        let mut incarnation = None;
         loop {
             let now = catalog.borrow_and_update().clone();
             let Some(consumer) = now.consumers.get(&self.key) else {
@@ -277,7 +278,7 @@ impl Member {
             let Some(table) = now.tables.get(&table_id) else { return Ok(()) };
             if !consumer.members.contains_key(&self.id) {
                 let saves_positions = self.options.positions && !self.options.is_exclusive;
-                if saves_positions && is_replaced(&mut catalog, &self.key, incarnation).await {
+                if saves_positions && succession.is_replaced(&mut catalog, &self.key).await {
                     let why = "another program has resumed the consumer at its own position, and has replaced this one";
                     return Err(Error::Invalid(why.to_owned()));
                 }
@@ -285,7 +286,7 @@ impl Member {
                     "the member was removed from the consumer: it has to join again".to_owned(),
                 ));
             }
-            incarnation = consumer.incarnation();
+            succession.observe(consumer.incarnation());
             if self.recoveries.is_some_and(|recoveries| recoveries != table.recoveries) {
                 return Err(Error::unavailable("a partition of the table was recovered"));
             }
