@@ -1,4 +1,6 @@
-"""Handlers in Python and JavaScript that return before their work is done. Nothing may be acknowledged."""
+"""Handlers in Python and JavaScript that return before their work is done. Nothing may be acknowledged.
+
+Also programs that are cancelled, or that block their event loop."""
 
 import asyncio
 import json
@@ -8,17 +10,22 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.served import Served
-from watertable.client import Client, aio
+from watertable.client import Client, aio, errors
 
 JAVASCRIPT = json.loads(os.environ["WATERTABLE_HANDLERS"])
 
 
 @pytest.fixture(scope="module")
-def address(tmp_path_factory):
+def node(tmp_path_factory):
     with Served(tmp_path_factory.mktemp("node"), "--memory") as node:
         with Client(node.address) as client:
             client.create_table("jobs", "id:S", stream="NEW_IMAGE", partitions=1).put({"id": "a"})
-        yield node.address
+        yield node
+
+
+@pytest.fixture(scope="module")
+def address(node):
+    return node.address
 
 
 def unacknowledged(address, name):
@@ -94,3 +101,33 @@ def test_a_cancelled_loop_cancels_its_handler_and_skips_nothing(address):
 
     asyncio.run(main())
     assert unacknowledged(address, "outer") == 1
+
+
+@pytest.mark.parametrize("way", ["replaced", "deleted"])
+def test_a_late_acknowledgement_does_not_hide_why_the_node_has_ended_the_call(node, way):
+    def end_member(name, position):
+        """Blocks the event loop, as a program does that saves its batch without asyncio."""
+        with Client(node.address) as client, client.table("jobs").consume(name, positions=True) as witness:
+            if way == "replaced":
+                client.table("jobs").consume(name, position=position, positions=True).close()
+            else:
+                node.run("consumer", "delete", "jobs", name)
+            # The node ends the calls of both members at the same change of its catalog.
+            with pytest.raises(errors.Rejected, match=way):
+                list(witness)
+
+    async def acknowledge_late(client, name):
+        consumer = await client.table("jobs").consume(name, positions=True)
+        batch = await consumer.next()
+        end_member(name, batch.position)
+        batch.acknowledge()
+        with pytest.raises(errors.Rejected, match=way):
+            await consumer.next(timeout=60)
+
+    async def main():
+        async with aio.Client(node.address) as client:
+            # The failed write and the node's status reach the event loop in either order.
+            for attempt in range(10):
+                await acknowledge_late(client, f"{way}{attempt}")
+
+    asyncio.run(main())

@@ -14,6 +14,8 @@ from typing import Any, Protocol
 
 import grpc
 
+from ._workers import run_blocking
+
 Metadata = Sequence[tuple[str, str]]
 
 
@@ -115,6 +117,42 @@ async def _outgoing(requests: asyncio.Queue[bytes | None]) -> AsyncIterator[byte
         yield message
 
 
+# The details of the status that grpc.aio gives to a call when a write fails.
+_WRITE_FAILED = "Internal error from Core"
+# How long to wait for the true status after a failed write. It follows at once, unless gRPC has refused the write.
+_TRUE_STATUS_SECONDS = 1
+
+
+class _TrueStatus:
+    """The status that has really ended an asyncio call.
+
+    A write fails if the node has just ended the call. grpc.aio then puts a status of its own in the place of the node's
+    (https://github.com/grpc/grpc/issues/36066). A program would take a final refusal for a broken connection, and would
+    join again. The call's callbacks run for each of the two statuses, in either order."""
+
+    def __init__(self, call: Any) -> None:
+        self._reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        call.add_done_callback(self._on_status)
+
+    def _on_status(self, call: Any) -> None:
+        # A task would read the status too late. These coroutines do not suspend, because the call has a status.
+        details = run_blocking(call.details())
+        if details == _WRITE_FAILED or self._reply.done():
+            return
+        code = run_blocking(call.code())
+        initial_metadata = run_blocking(call.initial_metadata())
+        trailing_metadata = run_blocking(call.trailing_metadata())
+        metadata = dict([*initial_metadata, *trailing_metadata])
+        self._reply.set_result(Reply(None, metadata, code.name, details or ""))
+
+    async def correct(self, reported: Reply) -> Reply:
+        """Returns the true status, if `reported` is that of a failed write."""
+        if reported.details != _WRITE_FAILED:
+            return reported
+        await asyncio.wait([self._reply], timeout=_TRUE_STATUS_SECONDS)
+        return self._reply.result() if self._reply.done() else reported
+
+
 class _Inbox:
     """The replies that a task has read from a call."""
 
@@ -124,16 +162,17 @@ class _Inbox:
         self._has_reply = asyncio.Event()
         self._has_room = asyncio.Event()
 
-    async def fill(self, call: Any) -> None:
+    async def fill(self, call: Any, true_status: _TrueStatus) -> None:
         end = _CANCELLED
         try:
-            while isinstance(message := await call.read(), bytes):
+            # Unlike `read`, iteration goes on after a failed write. The node's status waits behind unread messages.
+            async for message in call:
                 self._put(Reply(message, dict(iter(await call.initial_metadata()))))
                 if not self._reads_ahead:
                     await self._has_room.wait()
             end = Reply(None, dict(iter(await call.initial_metadata())))
         except grpc.RpcError as error:
-            end = Reply.of_error(error)
+            end = await true_status.correct(Reply.of_error(error))
         finally:
             self._put(end)
 
@@ -165,7 +204,7 @@ class AsyncStream:
         method: Any = channel.stream_stream(path)
         self._call = method(_outgoing(self._requests), metadata=metadata)
         # The task does not refer to this object, so a stream that its program drops is cancelled.
-        self._reader = asyncio.ensure_future(self._inbox.fill(self._call))
+        self._reader = asyncio.ensure_future(self._inbox.fill(self._call, _TrueStatus(self._call)))
 
     async def receive(self, seconds: float | None) -> Reply | None:
         return await self._inbox.take(seconds)
