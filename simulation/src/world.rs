@@ -303,7 +303,7 @@ impl World {
         machine.forget();
         self.dying[number] = None;
         let up_at = self.up_at[number].map_or(up_at, |earlier| earlier.max(up_at));
-        self.up_at[number] = Some(up_at).filter(|_| !machine.is_gone());
+        self.up_at[number] = (!machine.is_gone()).then_some(up_at);
     }
 
     /// Has a node that is up execute a command.

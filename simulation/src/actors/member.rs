@@ -69,7 +69,7 @@ pub async fn consume(mut cast: Cast, consumer: u64, habits: Habits) {
 async fn watch(cast: &Cast, client: &Client, name: &str, receiver: usize) -> Infallible {
     let retention_ms = cast.shared.plan().tables[cast.table].retention_ms;
     if retention_ms == 0 {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     loop {
         tokio::time::sleep(Duration::from_millis(retention_ms / LOOKS_PER_RETENTION)).await;

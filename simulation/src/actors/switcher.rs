@@ -168,7 +168,7 @@ pub async fn create_and_delete(mut cast: Cast, pace_ms: u64) {
         count += 1;
         let name = format!("passing-{}-{count}", cast.number);
         let name = TableName::parse(&name).expect("names of the simulator are good");
-        let view = Some(View::NewAndOldImages).filter(|_| cast.random.percent(70));
+        let view = cast.random.percent(70).then_some(View::NewAndOldImages);
         let plan = TablePlan {
             view,
             sorted: false,

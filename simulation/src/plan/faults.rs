@@ -270,7 +270,7 @@ pub(super) fn any(random: &mut Random, seed: u64, nodes: usize, faults_ms: u64) 
                 11 => FaultKind::PowerLossAtSync { node, nth: random.below(40), seed: random.next() },
                 12 => {
                     let (group, power) = (random.next(), random.next());
-                    FaultKind::KillLeader { group, power: Some(power).filter(|_| power % 2 == 0) }
+                    FaultKind::KillLeader { group, power: power.is_multiple_of(2).then_some(power) }
                 }
                 13 => FaultKind::ElectionStorm { seed: random.next() },
                 14 => FaultKind::IsolateLeader { group: random.next(), host: None },

@@ -100,7 +100,7 @@ impl Codec {
         out.put_u8(VERSION);
         out.put_u64_le(key.map_or(0, ArchiveKey::id));
         out.put_u64_le(salt);
-        out.put_slice(&lz4_flex::compress_prepend_size(content));
+        out.put_slice(&lz4_flex::block::compress_prepend_size(content));
         if let Some(key) = key {
             let seal =
                 key.of_object(salt, self.random.clone()).seal(path.as_bytes(), &mut out[HEADER_BYTES..]);
@@ -146,7 +146,7 @@ impl Codec {
         }
         let length =
             rest.try_get_u32_le().ok().map(|length| length as usize).filter(|it| *it <= CONTENT_BYTES_MAX);
-        let content = length.and_then(|length| lz4_flex::decompress(rest, length).ok());
+        let content = length.and_then(|length| lz4_flex::block::decompress(rest, length).ok());
         content.map(Bytes::from).ok_or_else(|| damaged("it does not decompress"))
     }
 }

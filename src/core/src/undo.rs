@@ -548,7 +548,7 @@ impl Ledger {
     }
 
     fn store(&mut self, key: Vec<u8>, value: &impl Serialize) -> Result<(), Error> {
-        let value = postcard::to_allocvec(value).expect("plain values serialize");
+        let value = postcard::to_vec(value).expect("plain values serialize");
         self.scratch.put(key, value.into_boxed_slice().into())
     }
 }

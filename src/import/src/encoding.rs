@@ -109,7 +109,8 @@ fn state_of(encoding: &'static Encoding) -> State {
 
 /// Names and separators are mostly ASCII, so in UTF-16 every other byte of the start is zero.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
-    let pairs: Vec<_> = head.chunks_exact(2).take(32).collect();
+    let (pairs, _) = head.as_chunks::<2>();
+    let pairs = &pairs[..pairs.len().min(32)];
     let is_mostly = |zero: usize| {
         2 * pairs.iter().filter(|pair| pair[zero] == 0 && pair[1 - zero] >= b'\t').count() > pairs.len()
     };

@@ -11,6 +11,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use chrono::{DateTime, FixedOffset};
+use digest_io::IoWrapper;
 use md5::{Digest, Md5};
 use serde_json::Value;
 use watertable_core::model::TableName;
@@ -227,9 +228,9 @@ fn verify_manifest(path: &Path) -> io::Result<()> {
 }
 
 fn verify_md5(mut content: impl Read, expected: &str) -> io::Result<()> {
-    let mut md5 = Md5::new();
+    let mut md5 = IoWrapper(Md5::new());
     io::copy(&mut content, &mut md5)?;
-    if STANDARD.encode(md5.finalize()) != expected {
+    if STANDARD.encode(md5.0.finalize()) != expected {
         return refuse(
             "its MD5 checksum is not the one that the export gives: the file is damaged or was changed",
         );

@@ -261,7 +261,7 @@ impl SealedRun {
         }
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Self {
+    pub(crate) fn decode(bytes: &[u8; RUN_BYTES as usize]) -> Self {
         Self {
             group: GroupId(u64_at(bytes, 0)),
             first: u64_at(bytes, 8),
@@ -293,13 +293,13 @@ pub(super) fn encode_frames(into: &mut Vec<u8>, base: u64, seed: u32, frames: &[
 
 /// The frames in a run's frame list.
 pub(super) fn decode_frames(bytes: &[u8]) -> Vec<FrameAt> {
-    let frame = |bytes: &[u8]| FrameAt {
+    let frame = |bytes: &[u8; FRAME_AT_BYTES as usize]| FrameAt {
         first: u64_at(bytes, 0),
         offset: u32_at(bytes, 8),
         length: u32_at(bytes, 12),
         count: u32_at(bytes, 16),
     };
-    bytes.chunks_exact(FRAME_AT_BYTES as usize).map(frame).collect()
+    bytes.as_chunks().0.iter().map(frame).collect()
 }
 
 /// The checkpoint's bytes.
@@ -481,7 +481,7 @@ impl Segment {
         if crc32c::crc32c_append(self.seed, &bytes) != trailer.runs_crc {
             return Ok(None);
         }
-        Ok(Some(bytes.chunks_exact(RUN_BYTES as usize).map(SealedRun::decode).collect()))
+        Ok(Some(bytes.as_chunks().0.iter().map(SealedRun::decode).collect()))
     }
 
     /// The frames of a sealed run.

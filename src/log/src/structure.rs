@@ -31,7 +31,7 @@ pub(super) fn corrected_runs(segment: &Segment) -> Result<Option<Vec<SealedRun>>
     if !correct_covered(&mut table, segment.seed, trailer.runs_crc) {
         return Ok(None);
     }
-    let runs: Vec<SealedRun> = table.chunks_exact(RUN_BYTES as usize).map(SealedRun::decode).collect();
+    let runs: Vec<SealedRun> = table.as_chunks().0.iter().map(SealedRun::decode).collect();
     let are_confirmed = runs.iter().all(|run| matches_its_frame_list(segment, &trailer, run));
     Ok(are_confirmed.then_some(runs))
 }

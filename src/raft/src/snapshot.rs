@@ -174,8 +174,7 @@ impl SnapshotReceiver {
         }
         let pairs: Vec<(&[u8], &[u8])> =
             chunk.items.iter().map(|item| (&item.key[..], &item.value[..])).collect();
-        let mut body =
-            postcard::to_allocvec(&pairs).map_err(|_| invalid("a snapshot chunk does not encode"))?;
+        let mut body = postcard::to_vec(&pairs).map_err(|_| invalid("a snapshot chunk does not encode"))?;
         if let Some(sealer) = &self.file.sealer {
             let end = sealer.seal(&self.bytes.to_le_bytes(), &mut body);
             body.extend_from_slice(&end);

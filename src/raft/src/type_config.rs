@@ -154,7 +154,7 @@ pub(super) fn decode_entry(at: Position, bytes: Bytes) -> io::Result<Entry> {
 /// A vote as stored: term, node, committed.
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
     let parts = (vote.leader_id.term, vote.leader_id.voted_for, vote.committed);
-    postcard::to_allocvec(&parts).expect("numbers serialize").into()
+    postcard::to_vec(&parts).expect("numbers serialize").into()
 }
 
 pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {

@@ -105,7 +105,7 @@ impl Clock {
         heartbeat: Duration,
         others: impl Fn() -> Vec<Other>,
     ) {
-        for look in 0_u64.. {
+        for look in 0..u64::MAX {
             let beats = if look < FIRST_LOOKS { 1 } else { LOOK_BEATS };
             tokio::time::sleep(heartbeat * beats).await;
             self.look(&others());

@@ -36,7 +36,7 @@ impl Network {
                 .unwrap_or_default()
                 .to_owned()
         };
-        let proxies = Matcher::builder().https(either("HTTPS_PROXY")).no(either("NO_PROXY")).build();
+        let proxies = Matcher::builder().https(either("HTTPS_PROXY")).no(either("NO_PROXY")).build_lossy();
         let tunnel = Arc::new(Tunnel { below: connector.clone(), proxies });
         // The bundle adds to the machine's authorities: the same variable makes SDKs trust a cluster of Watertable.
         let secure = move || {

@@ -78,9 +78,9 @@ impl Reads {
             Some(before) if (self.blocks_read)() > before => {
                 self.cold_reads.store(WARM_READS, Ordering::Relaxed)
             }
-            Some(_) => drop(
-                self.cold_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)),
-            ),
+            Some(_) => {
+                self.cold_reads.update(Ordering::Relaxed, Ordering::Relaxed, |left| left.saturating_sub(1));
+            }
             None => {}
         }
         result

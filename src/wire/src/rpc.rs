@@ -29,6 +29,6 @@ pub use connect::{
     Connector, FRAME_BYTES_MAX, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error,
 };
 pub use secret::{Presenting, Secret, SecretError, Secrets};
-pub use secure::{Authorities, ClientIdentity, SecureConnector, is_of_tls};
+pub use secure::{Authorities, ClientIdentity, SecureConnector, is_of_tls, tls_client_builder, tls_provider};
 #[cfg(feature = "server")]
 pub use weight::DESCRIBED;

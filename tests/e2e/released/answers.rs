@@ -1,5 +1,6 @@
 //! Everything that can be read from a cluster without changing it, as one JSON object: a member for each request.
 
+use base16ct::HexDisplay;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -116,7 +117,7 @@ async fn add_feeds(nodes: &Deployment, answers: &mut Value) {
 fn abbreviate(value: &mut Value) {
     match value {
         Value::String(text) if text.len() > STRING_BYTES_MAX => {
-            *text = format!("{} bytes with the SHA-256 {:x}", text.len(), Sha256::digest(&text));
+            *text = format!("{} bytes with the SHA-256 {:x}", text.len(), HexDisplay(&Sha256::digest(&text)));
         }
         Value::Array(elements) => elements.iter_mut().for_each(abbreviate),
         Value::Object(members) => members.values_mut().for_each(abbreviate),

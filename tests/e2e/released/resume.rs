@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use hmac::{Hmac, Mac};
+use base16ct::HexDisplay;
+use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
 use sha2::Sha256;
 
@@ -100,7 +101,7 @@ async fn triggers(nodes: &Deployment, saved: &Saved) {
         let (time, signature) = header.trim_start_matches("t=").split_once(",v1=").expect("a signature");
         let mac = Hmac::<Sha256>::new_from_slice(TRIGGER_SECRET.as_bytes()).expect("a key");
         let expected = mac.chain_update(format!("{time}.{}", call.body)).finalize().into_bytes();
-        assert_eq!(signature, format!("{expected:x}"), "the signature of a call");
+        assert_eq!(signature, format!("{:x}", HexDisplay(&expected)), "the signature of a call");
     }
 }
 

@@ -1,7 +1,5 @@
 //! The agent of Rust's client; see `conftest.py`.
 
-#![expect(clippy::unwrap_used, reason = "it is a test")]
-
 use std::{
     cell::RefCell,
     collections::BTreeMap,

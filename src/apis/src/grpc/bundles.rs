@@ -72,7 +72,7 @@ impl Budget {
     /// Encodes a response if it fits.
     fn encode(&self, response: &impl Message) -> Option<Vec<u8>> {
         let bytes = response.encoded_len();
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).ok()?;
         Some(response.encode_to_vec())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
+use base16ct::HexDisplay;
 use hmac::Mac;
 use sha2::{Digest, Sha256};
 
@@ -69,13 +70,14 @@ impl Credentials {
             lines.extend([name, ":", value, "\n"]);
             names.extend([";", name]);
         }
-        let hash = body.map(|body| format!("{:x}", Sha256::digest(body)));
+        let hash = body.map(|body| format!("{:x}", HexDisplay(&Sha256::digest(body))));
         let hash = hash.as_deref().unwrap_or(signature::UNSIGNED);
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{hash}");
         let (key_id, day) = (&self.id, date.day());
         let scope = Scope { key_id, date: day, region, service, terminator: TERMINATOR };
         let code = signature::sign(&self.secret, &scope, &date, canonical.as_bytes()).finalize().into_bytes();
+        let code = HexDisplay(&code);
         let credential = format!("{key_id}/{day}/{region}/{service}/{TERMINATOR}");
         let signed =
             format!("{ALGORITHM} Credential={credential}, SignedHeaders={names}, Signature={code:x}");

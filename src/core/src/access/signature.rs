@@ -14,7 +14,8 @@
 
 use std::borrow::Cow;
 
-use hmac::{Hmac, Mac};
+use base16ct::HexDisplay;
+use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, DATE, HeaderMap, HeaderName};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
@@ -145,7 +146,8 @@ pub(crate) fn signing_key(secret: &str, date: &str, region: &str, service: &str)
 /// The authentication code that the signature must equal.
 pub(super) fn sign(secret: &str, scope: &Scope<'_>, date: &Timestamp, canonical: &[u8]) -> Hmac<Sha256> {
     let Scope { date: day, region, service, terminator, .. } = scope;
-    let hash = Sha256::digest(canonical);
+    let digest = Sha256::digest(canonical);
+    let hash = HexDisplay(&digest);
     let text = format!("{ALGORITHM}\n{date}\n{day}/{region}/{service}/{terminator}\n{hash:x}");
     mac(&signing_key(secret, day, region, service), &text)
 }
@@ -407,7 +409,7 @@ fn body_hash(request: &Request<'_>, signed_headers: &[String]) -> Result<String,
             "'{declared}' is not a supported value of the '{CONTENT_HASH}' header: the payload must be signed whole."
         )));
     }
-    let computed = format!("{:x}", Sha256::digest(body));
+    let computed = format!("{:x}", HexDisplay(&Sha256::digest(body)));
     if !signed_headers.iter().any(|name| name == CONTENT_HASH) {
         Ok(computed)
     } else if declared.eq_ignore_ascii_case(&computed) {

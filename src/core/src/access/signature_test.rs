@@ -1,5 +1,6 @@
 //! Tests of valid signatures (AWS's examples, botocore) and of every way in which one can be invalid.
 
+use base16ct::HexDisplay;
 use http::{HeaderName, HeaderValue};
 
 use super::*;
@@ -102,7 +103,7 @@ impl Sent {
         let hash = body_hash(&self.request(), &names).unwrap();
         let canonical = canonical_request(&self.request(), &parameters, &names, &hash).unwrap();
         let mac = sign("se+cr/et", &scope, &claim.parse_date().unwrap(), &canonical);
-        let signature = format!("{:x}", mac.finalize().into_bytes());
+        let signature = format!("{:x}", HexDisplay(&mac.finalize().into_bytes()));
         if self.headers.contains_key("authorization") {
             self.edit(&claim.signature, &signature)
         } else {

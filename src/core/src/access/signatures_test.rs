@@ -11,7 +11,7 @@ fn published(sent: &Sent, service: &str, signed_headers: &[&str]) -> String {
     let date = Timestamp::parse_basic("20150830T123600Z").unwrap();
     let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
     let mac = sign(secret, &Scope::parse(&credential).unwrap(), &date, &canonical);
-    format!("{:x}", mac.finalize().into_bytes())
+    format!("{:x}", HexDisplay(&mac.finalize().into_bytes()))
 }
 
 #[test]

@@ -198,6 +198,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::single_range_in_vec_init, reason = "the lists are lists of ranges")]
     fn only_what_nothing_needs_is_garbage() {
         let place = Place::new("f", HistoryId(1), GroupId(2));
         let needed = Needed { entries: vec![9..=12], bases: vec![(8, 0xab)], bases_from: Some(30) };

@@ -106,6 +106,7 @@ fn hole(first: u64, last: u64, intact_ms: u64) -> Flaw {
 }
 
 #[test]
+#[expect(clippy::single_range_in_vec_init, reason = "the lists are lists of ranges")]
 fn a_hole_parts_the_window_until_a_new_base_and_may_be_withdrawn() {
     let mut sample = Sample::new();
     let history = sample.1;

@@ -317,8 +317,8 @@ fn escape_in(bytes: &[u8]) -> Option<usize> {
     // No table and no early exit inside a block, so that the compiler can vectorize the loop.
     const BLOCK: usize = 32;
     let special = |found: bool, byte: &u8| found | (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\');
-    let plain =
-        bytes.chunks_exact(BLOCK).take_while(|block| !block.iter().fold(false, special)).count() * BLOCK;
+    let (blocks, _) = bytes.as_chunks::<BLOCK>();
+    let plain = blocks.iter().take_while(|block| !block.iter().fold(false, special)).count() * BLOCK;
     let rest = &bytes[plain..];
     rest.iter().position(|byte| ESCAPES[usize::from(*byte)] != 0).map(|at| plain + at)
 }

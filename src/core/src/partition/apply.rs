@@ -280,7 +280,7 @@ impl State {
         self.locks = self.locks.strict_add_signed(entry.side_effects.locks);
         writes.extend(entry.side_effects.writes);
         for (reader, kept) in entry.side_effects.readers {
-            readers.store(reader, Some(kept).filter(|_| self.keeps_readers(reader.stream_ms)));
+            readers.store(reader, self.keeps_readers(reader.stream_ms).then_some(kept));
         }
         match entry.body {
             Body::Changes(changes) => {

@@ -4,7 +4,7 @@
 //! number, issued once the cluster uses a format (`model::format`) whose nodes all read it.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::Sha256;
 
@@ -15,7 +15,7 @@ const PREFIX: &str = "1|";
 
 /// Writes a value as text. `purpose`: what the text is for; it is of no use for anything else.
 pub fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
-    let mut bytes = postcard::to_allocvec(value).expect("plain values serialize");
+    let mut bytes = postcard::to_vec(value).expect("plain values serialize");
     let signature = mac(purpose, secret, &bytes).finalize().into_bytes();
     bytes.extend_from_slice(&signature[..SIGNATURE_BYTES]);
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))

@@ -6,6 +6,7 @@ mod lines;
 
 use std::io::Write;
 
+use base16ct::HexDisplay;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
@@ -193,13 +194,14 @@ impl Exporter<'_> {
             self.run.node.environment().blocking(move || file.finish().map(|it| (Md5::digest(&it), it)));
         let (md5, content) =
             finished.await.flatten().map_err(|error| Failure::internal(error.to_string()))?;
+        let etag = format!("{:x}", HexDisplay(&md5));
         // With the checksum in its name, a file of a former leader cannot replace one with other content.
-        let name = xxh3_128(format!("{} {} {md5:x}", self.run.id, self.files.len()).as_bytes());
+        let name = xxh3_128(format!("{} {} {etag}", self.run.id, self.files.len()).as_bytes());
         let own = if self.export.period_ms.is_some() { String::new() } else { format!("/{}", self.run.id) };
         let extension = if self.export.format == FileFormat::Ion { "ion" } else { "json" };
         let key = format!("{}{own}/data/{name:032x}.{extension}.gz", root(self.export));
         self.put(&key, content.into()).await?;
-        let line = json!({"itemCount": count, "md5Checksum": STANDARD.encode(md5), "etag": format!("{md5:x}"), "dataFileS3Key": self.locate(&key).1});
+        let line = json!({"itemCount": count, "md5Checksum": STANDARD.encode(md5), "etag": etag, "dataFileS3Key": self.locate(&key).1});
         self.files.push(format!("{line}\n"));
         Ok(())
     }

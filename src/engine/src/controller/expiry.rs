@@ -31,7 +31,7 @@ const DELETIONS_MAX: usize = 1000;
 /// Looks for expired items until the node stops.
 pub(super) async fn run(node: Node) {
     let mut clean = BTreeSet::new(); // partitions that had no stale keys when they were last searched
-    for tick in 0_u64.. {
+    for tick in 0..u64::MAX {
         tokio::time::sleep(TICK).await;
         if tick.is_multiple_of(CLEANUP_TICKS) {
             clean.clear();

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use tokio::sync::watch;
 use watertable_core::{catalog::Catalog, model::id::NodeId};

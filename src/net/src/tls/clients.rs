@@ -18,6 +18,7 @@ use tokio_rustls::rustls::{
     },
 };
 use watertable_core::catalog::{Authority, SecretText};
+use watertable_wire::rpc::tls_provider;
 
 use super::Validity;
 
@@ -100,8 +101,9 @@ impl Certificate {
     }
 
     fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, Error> {
-        let mut config =
-            ServerConfig::builder().with_no_client_auth().with_single_cert(chain.clone(), key)?;
+        let builder =
+            ServerConfig::builder_with_provider(tls_provider()).with_safe_default_protocol_versions()?;
+        let mut config = builder.with_no_client_auth().with_single_cert(chain.clone(), key)?;
         config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
         let validity = Validity::of_chain(&chain);
         Ok(Self { chain, config: Arc::new(config), validity })

@@ -8,7 +8,7 @@ use tokio_rustls::rustls::{
     ClientConfig, RootCertStore, ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier,
     version::TLS13,
 };
-use watertable_wire::rpc::{Connector, Secret, Secrets, SecureConnector};
+use watertable_wire::rpc::{Connector, Secret, Secrets, SecureConnector, tls_client_builder, tls_provider};
 
 use super::clients::authority_named;
 
@@ -79,12 +79,14 @@ impl Mutual {
         own.not_before = rcgen::date_time_ymd(1970, 1, 1);
         let chain = vec![own.signed_by(&key, &issuer).expect(SOUND).into()];
         let key = || PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let client = ClientConfig::builder().with_root_certificates(roots.clone());
+        let client = tls_client_builder().with_root_certificates(roots.clone());
         let client = client.with_client_auth_cert(chain.clone(), key()).expect(SOUND);
         // A node that joins has no certificate yet. Without one it may only ask to join (`server::access`).
-        let verifier = WebPkiClientVerifier::builder(roots).allow_unauthenticated().build().expect(SOUND);
-        let server =
-            ServerConfig::builder_with_protocol_versions(&[&TLS13]).with_client_cert_verifier(verifier);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, tls_provider());
+        let verifier = verifier.allow_unauthenticated().build().expect(SOUND);
+        let server = ServerConfig::builder_with_provider(tls_provider());
+        let server = server.with_protocol_versions(&[&TLS13]).expect(SOUND);
+        let server = server.with_client_cert_verifier(verifier);
         let server = server.with_single_cert(chain, key()).expect(SOUND);
         Self { secrets, client: Arc::new(client), server: Arc::new(server) }
     }
@@ -98,6 +100,6 @@ pub fn connector_with(secret: Secret, below: Arc<dyn Connector>) -> SecureConnec
 /// Connects to the nodes of the cluster with this authority, without a certificate.
 pub(super) fn connector_to(authority: PublicKey, below: Arc<dyn Connector>) -> SecureConnector {
     let config =
-        ClientConfig::builder().with_root_certificates(roots([authority].into_iter())).with_no_client_auth();
+        tls_client_builder().with_root_certificates(roots([authority].into_iter())).with_no_client_auth();
     SecureConnector { below, config: Arc::new(config), name: Some(NAME) }
 }

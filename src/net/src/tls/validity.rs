@@ -45,7 +45,8 @@ impl Validity {
     }
 
     fn of_certificate(der: &CertificateDer<'_>) -> Option<Self> {
-        let dates = x509_cert::Certificate::from_der(der).ok()?.tbs_certificate.validity;
+        let certificate = x509_cert::Certificate::from_der(der).ok()?;
+        let dates = certificate.tbs_certificate().validity();
         let to_ms = |time: Time| time.to_unix_duration().as_secs() * 1000;
         Some(Self { begins_ms: to_ms(dates.not_before), expires_ms: to_ms(dates.not_after) })
     }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
-use tokio_rustls::rustls::ClientConfig;
+use watertable_wire::rpc::tls_client_builder;
 
 use super::{Context, Destination, Refusal, Written, is_of_tls};
 use crate::{
@@ -90,7 +90,7 @@ impl JetStream {
             (None, None) => ConnectOptions::new(),
         };
         if address.ca.is_some() {
-            let tls = ClientConfig::builder().with_root_certificates(address.authorities()?.roots());
+            let tls = tls_client_builder().with_root_certificates(address.authorities()?.roots());
             options = options.tls_client_config(tls.with_no_client_auth());
         }
         let options = options.name("watertable-sink").require_tls(address.is_secure || address.ca.is_some());

@@ -111,5 +111,5 @@ fn decode(key: &[u8], blob: &[u8]) -> Option<Vec<u8>> {
     if checksum != xxh3_128(body) || length > body.len() * RATIO_MAX {
         return None;
     }
-    lz4_flex::decompress(body.strip_prefix(key)?, length).ok().filter(|value| value.len() == length)
+    lz4_flex::block::decompress(body.strip_prefix(key)?, length).ok().filter(|value| value.len() == length)
 }

@@ -168,7 +168,8 @@ fn growing<'a>(last: &'a mut Option<(File, u64)>, directory: &Path) -> Option<&'
     let grown = last.take().map(|(file, _)| file).filter(|file| length(file) > before);
     let file = grown.or_else(|| File::open(newest(directory)?).ok())?;
     let length = length(&file);
-    Some(&last.insert((file, length)).0).filter(|_| length != before)
+    let (file, _) = last.insert((file, length));
+    (length != before).then_some(file)
 }
 
 /// The file with the highest number.

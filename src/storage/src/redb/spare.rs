@@ -207,7 +207,9 @@ fn decode(bytes: &Bytes) -> Option<Blocks> {
         return None;
     }
     let mut blocks = Blocks::new();
-    for mut entry in entries.chunks_exact(size_of::<u64>() + BLOCK_BYTES) {
+    let (entries, _) = entries.as_chunks::<{ size_of::<u64>() + BLOCK_BYTES }>();
+    for entry in entries {
+        let mut entry = entry.as_slice();
         let offset = entry.get_u64_le();
         blocks.insert(offset, bytes.slice_ref(entry));
     }

@@ -6,13 +6,26 @@ use futures::future::BoxFuture;
 use tokio_rustls::{
     TlsConnector,
     rustls::{
-        self, CertificateError, ClientConfig, RootCertStore,
+        self, CertificateError, ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier,
         client::ResolvesClientCert,
+        crypto::{CryptoProvider, ring},
         pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     },
 };
 
 use super::{Connector, Io, host_of};
+
+/// The cryptography for TLS. A program that uses the Rust client may have installed its own; the default is ring.
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is a large library in C")]
+pub fn tls_provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))
+}
+
+/// Begins the configuration of a TLS client, for TLS 1.2 and 1.3.
+pub fn tls_client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(tls_provider());
+    builder.with_safe_default_protocol_versions().expect("a provider supports TLS 1.2 or 1.3")
+}
 
 /// The certificate authorities that a client trusts.
 #[derive(Clone, Debug)]
@@ -68,7 +81,7 @@ impl ClientIdentity {
         }
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
             .map_err(|_| "it has no private key without a password")?;
-        let config = ClientConfig::builder()
+        let config = tls_client_builder()
             .with_root_certificates(RootCertStore::empty())
             .with_client_auth_cert(chain, key)
             .map_err(|error| format!("its key cannot be used with its certificate: {error}"))?;
@@ -90,7 +103,7 @@ pub struct SecureConnector {
 impl SecureConnector {
     /// Trusts these authorities, and asks for this protocol (ALPN).
     pub fn new(below: Arc<dyn Connector>, authorities: Authorities, protocol: &str) -> Self {
-        let mut config = ClientConfig::builder().with_root_certificates(authorities.0).with_no_client_auth();
+        let mut config = tls_client_builder().with_root_certificates(authorities.0).with_no_client_auth();
         config.alpn_protocols = vec![protocol.into()];
         Self { below, config: Arc::new(config), name: None }
     }

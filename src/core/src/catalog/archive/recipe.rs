@@ -115,7 +115,7 @@ impl Archive {
         let Some((first, last)) = self.window(id, now_ms).map(RangeInclusive::into_inner) else {
             return Vec::new();
         };
-        let Some(loss) = self.loss(id) else { return vec![first..=last] };
+        let Some(loss) = self.loss(id) else { return vec![RangeInclusive::new(first, last)] };
         let after = loss.times_ms.end().checked_add(1).map(|ms| ms.max(first)..=last);
         let before = loss.times_ms.start().checked_sub(1).map(|ms| first..=ms.min(last));
         after.into_iter().chain(before).filter(|times| !times.is_empty()).collect()

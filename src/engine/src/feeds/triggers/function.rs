@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base16ct::HexDisplay;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use hyper::{
     StatusCode,
     header::{HeaderName, HeaderValue},
@@ -295,5 +296,5 @@ fn signature(secret: &str, now_ms: u64, body: &[u8]) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
     mac.update(format!("{now_ms}.").as_bytes());
     mac.update(body);
-    format!("t={now_ms},v1={:x}", mac.finalize().into_bytes())
+    format!("t={now_ms},v1={:x}", HexDisplay(&mac.finalize().into_bytes()))
 }

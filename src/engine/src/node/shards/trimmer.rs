@@ -263,7 +263,10 @@ pub(crate) fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
 
 /// The time before which records are too old even for the archive, and the retention; `None`: the clocks are in doubt.
 pub(super) fn full_cutoff_ms(node: &Node, replica: &Replica) -> Option<(u64, u64)> {
-    let retention_ms = Some(full_retention_ms(node, replica)).filter(|_| !node.shared.clock.is_in_doubt())?;
+    if node.shared.clock.is_in_doubt() {
+        return None;
+    }
+    let retention_ms = full_retention_ms(node, replica);
     Some((cutoff(node.certain_ms(), retention_ms, clock_offset_ms_max(node))?, retention_ms))
 }
 
@@ -495,7 +498,7 @@ fn horizon(
     let Some(last) = found.max(old.up_to.filter(|index| *index >= first)) else { return Ok(None) };
     let count = last + 1 - first;
     if state.shards.is_empty() {
-        return Ok(Some(last).filter(|_| count >= entries_min));
+        return Ok((count >= entries_min).then_some(last));
     }
     // Trim no further than the last old change or the last closed shard: a reader that has got there has missed
     // nothing.
@@ -503,7 +506,7 @@ fn horizon(
     let ends = state.shards.iter().filter_map(|shard| shard.closed).chain(rollovers);
     let closed = ends.filter(|closed| (first..=last).contains(closed)).max();
     let needed = last_entry(log, group, first..=last, has_changes)?.max(closed);
-    Ok(needed.or(Some(last).filter(|_| count > OTHER_ENTRIES_MAX)))
+    Ok(needed.or((count > OTHER_ENTRIES_MAX).then_some(last)))
 }
 
 /// The last old entry with data in a log without a stream. A trim itself holds none, so a quiet log comes to rest.

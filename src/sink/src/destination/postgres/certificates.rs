@@ -64,18 +64,21 @@ impl Certificate {
         x509_cert::Certificate::from_der(der).map(Self).map_err(malformed)
     }
 
-    fn extension<'a, T: Decode<'a> + AssociatedOid>(&'a self) -> Result<Option<T>, Fault> {
-        Ok(self.0.tbs_certificate.get().map_err(malformed)?.map(|(_, extension)| extension))
+    fn extension<'a, T: Decode<'a, Error = der::Error> + AssociatedOid>(
+        &'a self,
+    ) -> Result<Option<T>, Fault> {
+        Ok(self.0.tbs_certificate().get_extension().map_err(malformed)?.map(|(_, extension)| extension))
     }
 
     /// Whether rustls's verifier refuses it for its kind alone.
     pub(super) fn is_unfit_for_the_web(&self) -> bool {
         let constraints = self.extension::<BasicConstraints>().ok().flatten();
-        self.0.tbs_certificate.version != Version::V3 || constraints.is_some_and(|constraints| constraints.ca)
+        self.0.tbs_certificate().version() != Version::V3
+            || constraints.is_some_and(|constraints| constraints.ca)
     }
 
     pub(super) fn public_key(&self) -> Result<SubjectPublicKeyInfoDer<'static>, Fault> {
-        Ok(self.0.tbs_certificate.subject_public_key_info.to_der().map_err(malformed)?.into())
+        Ok(self.0.tbs_certificate().subject_public_key_info().to_der().map_err(malformed)?.into())
     }
 
     /// Checks that this certificate's key has signed a message.
@@ -85,7 +88,7 @@ impl Certificate {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), Fault> {
-        verify_signature(&self.0.tbs_certificate.subject_public_key_info, algorithms, message, signature)
+        verify_signature(self.0.tbs_certificate().subject_public_key_info(), algorithms, message, signature)
     }
 
     fn is_signed_by(
@@ -93,11 +96,11 @@ impl Certificate {
         key: &SubjectPublicKeyInfoOwned,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<bool, Fault> {
-        let kind = contents(&self.0.signature_algorithm)?;
+        let kind = contents(self.0.signature_algorithm())?;
         let mut fitting = algorithms.all.to_vec();
         fitting.retain(|algorithm| algorithm.signature_alg_id().as_ref() == kind);
-        let signed = self.0.tbs_certificate.to_der().map_err(malformed)?;
-        Ok(verify_signature(key, &fitting, &signed, self.0.signature.raw_bytes()).is_ok())
+        let signed = self.0.tbs_certificate().to_der().map_err(malformed)?;
+        Ok(verify_signature(key, &fitting, &signed, self.0.signature().raw_bytes()).is_ok())
     }
 
     fn is_signed_by_root(
@@ -105,7 +108,7 @@ impl Certificate {
         roots: &[TrustAnchor<'_>],
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<bool, Fault> {
-        let issuer = contents(&self.0.tbs_certificate.issuer)?;
+        let issuer = contents(self.0.tbs_certificate().issuer())?;
         for root in roots.iter().filter(|root| *root.subject == issuer && root.name_constraints.is_none()) {
             let key = AnyRef::new(Tag::Sequence, &root.subject_public_key_info).and_then(AnyRef::decode_as);
             if self.is_signed_by(&key.map_err(malformed)?, algorithms)? {
@@ -119,14 +122,14 @@ impl Certificate {
     fn check_alone(&self, now: UnixTime) -> Result<(), Fault> {
         const UNDERSTOOD: [der::oid::ObjectIdentifier; 4] =
             [BasicConstraints::OID, KeyUsage::OID, ExtendedKeyUsage::OID, SubjectAltName::OID];
-        let signed = &self.0.tbs_certificate;
-        if now.as_secs() < signed.validity.not_before.to_unix_duration().as_secs() {
+        let signed = self.0.tbs_certificate();
+        if now.as_secs() < signed.validity().not_before.to_unix_duration().as_secs() {
             return Err(Fault::NotValidYet);
         }
-        if now.as_secs() > signed.validity.not_after.to_unix_duration().as_secs() {
+        if now.as_secs() > signed.validity().not_after.to_unix_duration().as_secs() {
             return Err(Fault::Expired);
         }
-        for extension in signed.extensions.iter().flatten() {
+        for extension in signed.extensions().into_iter().flatten() {
             let is_unknown = extension.critical && !UNDERSTOOD.contains(&extension.extn_id);
             if is_unknown || extension.extn_id == NameConstraints::OID {
                 return Err(Fault::UnhandledCriticalExtension);
@@ -173,10 +176,10 @@ impl Certificate {
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<&'a Self, Fault> {
         for candidate in candidates {
-            let signed = &candidate.0.tbs_certificate;
-            if signed.subject == self.0.tbs_certificate.issuer
+            let signed = candidate.0.tbs_certificate();
+            if signed.subject() == self.0.tbs_certificate().issuer()
                 && candidate.may_sign(authorities_below)?
-                && self.is_signed_by(&signed.subject_public_key_info, algorithms)?
+                && self.is_signed_by(signed.subject_public_key_info(), algorithms)?
             {
                 return Ok(candidate);
             }
@@ -208,7 +211,7 @@ impl Certificate {
     }
 
     fn common_name(&self) -> Option<&str> {
-        let mut attributes = self.0.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
+        let mut attributes = self.0.tbs_certificate().subject().iter();
         str::from_utf8(attributes.find(|attribute| attribute.oid == CN)?.value.value()).ok()
     }
 }

@@ -17,6 +17,7 @@ use tokio_rustls::rustls::{
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use watertable_wire::rpc::{tls_client_builder, tls_provider};
 
 use super::certificates::Certificate;
 use crate::{Address, Error};
@@ -60,10 +61,9 @@ impl Tls {
                 .transpose()?
                 .map(|authorities| authorities.roots()),
             checks_name: name == "verify-full",
-            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+            algorithms: tls_provider().signature_verification_algorithms,
         };
-        let builder =
-            ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let builder = tls_client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         let names_identity = ["sslcert", "sslkey"].iter().any(|name| address.parameters.contains_key(*name));
         let identity = match client_identity(address) {
             // The default files may be meant for another server. This server says so if it needs a certificate.
