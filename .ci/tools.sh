@@ -10,7 +10,7 @@ declare -A conda_packages=(
     [actionlint]=actionlint=1.7.12
     [cargo-deny]=cargo-deny=0.19.0
     [helm]=kubernetes-helm=4.2.0
-    [llvm-profdata]=llvm-tools=22.1.2 # It must be of the LLVM that `rustc -vV` names.
+    [llvm-profdata]=llvm-tools=23.1.5 # It must be of the LLVM that `rustc -vV` names.
     [opensearch]=opensearch=3.5.0
     [shellcheck]=shellcheck=0.11.0
     [weed]=seaweedfs=4.18

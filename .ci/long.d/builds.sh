@@ -2,6 +2,7 @@
 # shellcheck disable=SC2154 # .ci/long sets the variables that this file only reads.
 # The steps that build the sources in other ways, or check the dependencies.
 
+# conda-forge's Rust may be older than the one that Cargo.toml requires.
 apple_rust_version=1.96.0
 
 # Cargo unpacks a version of a package only once for each target folder, so other code needs another folder.
@@ -26,7 +27,8 @@ check_for_apple() {
     for library in $(cargo metadata --locked --format-version 1 --filter-platform "$target" | grep -oP '"links":"\K[^"]+'); do
         overrides+=(--config "target.$target.$library.rustc-link-lib=[]")
     done
-    PATH=$prefix/bin:$PATH cargo check --locked --tests --target "$target" --target-dir target/apple "${overrides[@]}"
+    PATH=$prefix/bin:$PATH cargo check --locked --ignore-rust-version --tests \
+        --target "$target" --target-dir target/apple "${overrides[@]}"
 }
 
 run_apple() {

@@ -51,7 +51,7 @@ async function fill(table, count, price) {
 /** How many items have each price. */
 async function prices(TableName) {
     const counts = {};
-    for (let request = {}; request; ) {
+    for (let request = {}; request;) {
         const { Items, LastEvaluatedKey: last } = await ask("Scan", { TableName, ConsistentRead: true, ...request });
         for (const { price } of Items) {
             counts[price.N] = (counts[price.N] ?? 0) + 1;

@@ -65,18 +65,24 @@ def node(tmp_path_factory):
 def project(dist, tmp_path_factory):
     folder = tmp_path_factory.mktemp("project")
     (folder / "package.json").write_text("{}")
-    packages = [*dist.glob("*.tgz"), "typescript@5.9.3", "@types/node@20.19.43"]
+    packages = [*dist.glob("*.tgz"), "typescript@7.1.2", "typescript-5@npm:typescript@5.9.3", "@types/node@26.6.13"]
     call("npm", "install", "--no-audit", "--no-fund", "--no-update-notifier", "--ignore-scripts", *packages, cwd=folder)
     return folder
 
 
 @pytest.mark.parametrize(
-    ("source", "output", "module"),
-    [("esm.mts", "esm.mjs", "nodenext"), ("common.cts", "common.cjs", "node16"), ("old.ts", "old.js", "commonjs")],
+    ("compiler", "source", "output", "module"),
+    [
+        ("typescript", "esm.mts", "esm.mjs", "nodenext"),
+        ("typescript", "common.cts", "common.cjs", "node16"),
+        # With this module, TypeScript 5 ignores a package's `exports`.
+        ("typescript-5", "old.ts", "old.js", "commonjs"),
+    ],
 )
-def test_typescript_compiles_and_runs_with_each_kind_of_module(project, node, source, output, module):
+def test_typescript_compiles_and_runs_with_each_kind_of_module(project, node, compiler, source, output, module):
     (project / source).write_text(PROGRAM)
-    call(project / "node_modules/.bin/tsc", "--strict", "--target", "es2022", "--module", module, source, cwd=project)
+    options = ["--strict", "--target", "es2022", "--module", module, "--types", "node"]
+    call("node", project / "node_modules" / compiler / "bin" / "tsc", *options, source, cwd=project)
     printed = json.loads(call("node", output, node.address, module, cwd=project))
     assert printed == [5, "AbortError", *["TypeError"] * 3, "0.1000000000000000000001", "function", "Items"]
 

@@ -10,7 +10,7 @@ runs:
     # Debian's Node.js is older than the clients need.
     - uses: actions/setup-node@v4
       with:
-        node-version: 20
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none

@@ -251,7 +251,7 @@ def node_program(file):
         (folder / "node_modules" / "@types").symlink_to(package / "node_modules" / "@types")
         shutil.copy(file, folder)
         if is_typescript:
-            options = ["--strict", "--skipLibCheck", "--target", "es2022", "--module", "nodenext", "--types", "node"]
+            options = ["--strict", "--skipLibCheck", "--target", "es2025", "--module", "nodenext", "--types", "node"]
             call(package / "node_modules" / ".bin" / "tsc", *options, file.name, cwd=folder)
 
     folder = cached(f"node-{file.stem}", [str(package), file], make)

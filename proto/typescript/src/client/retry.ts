@@ -33,7 +33,7 @@ const KINDS: Record<string, typeof Rejected | undefined> = {
 const VERDICTS = ["ConditionalCheckFailedException", "ValidationException"];
 
 function* fields(message: Uint8Array | undefined, wanted: number): Generator<Buffer> {
-    for (const reader = new BinaryReader(message ?? new Uint8Array()); reader.pos < reader.len; ) {
+    for (const reader = new BinaryReader(message ?? new Uint8Array()); reader.pos < reader.len;) {
         const [number, type] = reader.tag();
         if (number === wanted && type === WireType.LengthDelimited) yield Buffer.from(reader.bytes());
         else reader.skip(type);

@@ -226,7 +226,7 @@ const card = (title, heads, rows) =>
 /** @param {string} [tableName] @param {AbortSignal} [signal] */
 async function listBackups(tableName, signal) {
     const all = [];
-    for (let request = {}; request; ) {
+    for (let request = {}; request;) {
         const { backups, lastEvaluatedBackupArn: last } = await call(
             "Backups.ListBackups",
             { tableName, ...request },

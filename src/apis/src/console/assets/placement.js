@@ -25,7 +25,7 @@ const ROLES = {
  * What a node's replica is to a partition; `undefined` if it has none.
  * @param {Description} description
  * @param {number} node
- * @returns {keyof ROLES | undefined}
+ * @returns {keyof typeof ROLES | undefined}
  */
 function roleOf({ partition, incoming, outgoing }, node) {
     if (isDown(node) && [...partition.replicas, ...outgoing].includes(node)) {
@@ -51,7 +51,7 @@ const percent = (hash) => (Number(hash) / 2 ** 64) * 100;
 
 /**
  * @param {Description} description
- * @param {keyof ROLES} role
+ * @param {keyof typeof ROLES} role
  */
 function replica({ partition, itemBytes, logBytes, load }, role) {
     const [from, to] = [percent(partition.firstHash), percent(partition.lastHash)];

@@ -19,7 +19,7 @@ import { changeRetention } from "./retention.js";
 export async function tagsOf(ResourceArn, signal) {
     /** @type {Tag[]} */
     const tags = [];
-    for (let request = {}; request; ) {
+    for (let request = {}; request;) {
         const { Tags, NextToken } = await call("ListTagsOfResource", { ResourceArn, ...request }, signal);
         tags.push(...Tags);
         request = NextToken && { NextToken };
