@@ -1,4 +1,7 @@
 //! The calls whose writes were applied recently. The state machine records them; the leader looks up retries.
+//!
+//! A replica that starts reads its calls from the end of its log backwards. If it meets damage there, it starts all the same,
+//! because the repair of the log needs the replica. It then knows only the later calls, until the rest can be read.
 
 use std::{
     io,
@@ -8,6 +11,7 @@ use std::{
 use watertable_core::{
     model::id::GroupId,
     partition::{self, RecentCalls, entry},
+    stream::CLOCK_OFFSET_MS_MAX,
 };
 use watertable_log::Log;
 
@@ -18,48 +22,207 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The calls whose writes were applied recently. Clones share them.
 #[derive(Clone, Default)]
-pub struct SharedCalls(Arc<Mutex<RecentCalls>>);
+pub struct SharedCalls(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    calls: Mutex<RecentCalls>,
+    /// Present while damage keeps some recent entries from being read. It is locked before `calls`.
+    unread: Mutex<Option<Unread>>,
+}
+
+/// The part of a log whose calls are yet to be read.
+#[derive(Clone, Copy)]
+struct Unread {
+    /// The index of the group's first entry, which may be trimmed.
+    first: u64,
+    /// The index after the last unread entry.
+    end: u64,
+    /// No unread entry is younger than this, ms since 1970.
+    newest_ms: u64,
+    /// Entries that are older than this are not needed, ms since 1970.
+    oldest_ms: u64,
+    /// How many bytes the later entries have.
+    bytes_read: usize,
+}
 
 impl From<RecentCalls> for SharedCalls {
     fn from(calls: RecentCalls) -> Self {
-        Self(Arc::new(Mutex::new(calls)))
+        Self(Arc::new(Shared { calls: Mutex::new(calls), unread: Mutex::default() }))
     }
 }
 
 impl SharedCalls {
+    /// Reads the calls of the last [`RecentCalls::RETENTION_MS`] from the log, up to the last entry applied.
+    pub(super) fn read(log: &Log, group: GroupId, state: &partition::State) -> io::Result<Self> {
+        let Some(applied) = state.applied else { return Ok(Self::default()) };
+        let everything = Unread {
+            first: state.birth.map_or(0, |birth| birth.index + 1),
+            end: applied.index + 1,
+            newest_ms: state.now_ms,
+            oldest_ms: state.now_ms.saturating_sub(RecentCalls::RETENTION_MS),
+            bytes_read: 0,
+        };
+        let (calls, unread) = read_backwards(log, group, everything)?;
+        Ok(Self(Arc::new(Shared { calls: Mutex::new(calls), unread: Mutex::new(unread) })))
+    }
+
     /// Locks the calls. Hold the lock only briefly: applying entries needs it.
     pub fn lock(&self) -> MutexGuard<'_, RecentCalls> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the calls that damage has hidden so far, if there are any. Returns whether no recent call is hidden any more.
+    /// Until then, a write whose call is not found may be a retry.
+    pub fn try_to_complete(&self, log: &Log, group: GroupId, now_ms: u64) -> bool {
+        let mut unread = self.0.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(rest) = *unread else { return true };
+        let is_expired = now_ms > rest.newest_ms + RecentCalls::RETENTION_MS + CLOCK_OFFSET_MS_MAX;
+        let are_later_calls_forgotten = self.lock().knows_since() > rest.newest_ms;
+        if is_expired || are_later_calls_forgotten {
+            *unread = None;
+        } else if let Ok((earlier, still_unread)) = read_backwards(log, group, rest) {
+            self.lock().add_earlier(earlier);
+            *unread = still_unread;
+        }
+        unread.is_none()
     }
 }
 
-/// Reads the calls of the last [`RecentCalls::RETENTION_MS`] from the log, up to the last entry applied.
-pub(super) fn read_recent_calls(
-    log: &Log,
-    group: GroupId,
-    state: &partition::State,
-) -> io::Result<RecentCalls> {
-    let Some(applied) = state.applied else { return Ok(RecentCalls::default()) };
+/// Returns the calls that can be read, and what is left unread because of damage.
+fn read_backwards(log: &Log, group: GroupId, mut rest: Unread) -> io::Result<(RecentCalls, Option<Unread>)> {
     let floor = log.state(group).and_then(|state| state.floor).map_or(0, |floor| floor.index + 1);
-    let (mut from, mut bytes, mut recent) = (applied.index + 1, 0, Vec::new());
-    let mut since_ms = state.now_ms;
-    while from > floor && bytes < BYTES_MAX && state.now_ms - since_ms < RecentCalls::RETENTION_MS {
-        let end = from;
-        from = floor.max(end.saturating_sub(ENTRIES_PER_READ));
-        let entries = log.read(group, from, end, usize::MAX).map_err(io::Error::other)?;
-        let first = entries.iter().find_map(|(_, entry)| entry::time_of(entry));
-        since_ms = first.unwrap_or(since_ms).min(since_ms);
-        bytes += entries.iter().map(|(_, entry)| entry::uncompressed_len(entry)).sum::<usize>();
-        recent.push(entries);
+    let mut batches = Vec::new();
+    let mut has_met_damage = false;
+    while rest.end > floor && rest.bytes_read < BYTES_MAX && rest.newest_ms > rest.oldest_ms {
+        let from = floor.max(rest.end.saturating_sub(ENTRIES_PER_READ));
+        let entries = match log.read(group, from, rest.end, usize::MAX) {
+            Err(error) if error.is_unreadable() => {
+                has_met_damage = true;
+                break;
+            }
+            entries => entries.map_err(io::Error::other)?,
+        };
+        let first_ms = entries.iter().find_map(|(_, entry)| entry::time_of(entry));
+        rest.end = from;
+        rest.newest_ms = first_ms.map_or(rest.newest_ms, |first_ms| first_ms.min(rest.newest_ms));
+        rest.bytes_read += entries.iter().map(|(_, entry)| entry::uncompressed_len(entry)).sum::<usize>();
+        batches.push(entries);
     }
-    let first = state.birth.map_or(0, |birth| birth.index + 1);
-    let mut calls = if from == first { RecentCalls::default() } else { RecentCalls::since(since_ms) };
-    for (at, bytes) in recent.into_iter().rev().flatten() {
+    let has_read_all = rest.end == rest.first;
+    let mut calls = if has_read_all { RecentCalls::default() } else { RecentCalls::since(rest.newest_ms) };
+    for (at, bytes) in batches.into_iter().rev().flatten() {
         if entry::time_of(&bytes).is_some() {
             let recorded = entry::Entry::decode(bytes)
                 .and_then(|entry| partition::record_calls(at.index, entry, &mut calls));
             recorded.map_err(|error| io::Error::other(format!("entry {at}: {error}")))?;
         }
     }
-    Ok(calls)
+    Ok((calls, has_met_damage.then_some(rest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::{Path, PathBuf};
+
+    use watertable_core::{
+        model::id::{CallId, Position},
+        partition::Change,
+    };
+    use watertable_log::{MemoryFiles, Options, Writing};
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(7);
+    const ENTRIES: u64 = 100;
+    /// The time of entry 0. Each entry is 1 ms younger than the one before it.
+    const START_MS: u64 = 1_000_000;
+    const NOW_MS: u64 = START_MS + ENTRIES;
+    const DAMAGED_ENTRY: u64 = 40;
+
+    fn key(index: u64) -> String {
+        format!("key of entry {index:03}")
+    }
+
+    /// An entry whose one change has the entry's index as its call.
+    fn entry(index: u64) -> bytes::Bytes {
+        let mut encoder = entry::Encoder::new(1, START_MS + index);
+        encoder.push(&Change {
+            key: key(index).into(),
+            growth: 0,
+            version_before: Some(1),
+            call: Some(CallId(index.into())),
+            old: None,
+            stored: None,
+            is_expiry: false,
+            writer: None,
+        });
+        encoder.finish()
+    }
+
+    /// A replica that has started on a log with one flipped bit.
+    struct Started {
+        files: MemoryFiles,
+        log: Log,
+        flipped: (PathBuf, u64),
+        calls: SharedCalls,
+    }
+
+    impl Started {
+        fn new() -> Self {
+            let files = MemoryFiles::new();
+            let options = Options {
+                segment_bytes: 1 << 20,
+                tail_bytes_max: 0,
+                writing: Writing::Inline,
+                ..Options::default()
+            };
+            let log = Log::open(Arc::new(files.clone()), "/log", options).unwrap();
+            for index in 0..ENTRIES {
+                log.append(GROUP, vec![(Position::new(1, index), entry(index))], Box::new(Result::unwrap));
+            }
+            let flipped = place_of(&files, key(DAMAGED_ENTRY).as_bytes());
+            files.flip(&flipped.0, flipped.1).unwrap();
+            let applied = Some(Position::new(1, ENTRIES - 1));
+            let state = partition::State { applied, now_ms: NOW_MS, ..partition::State::default() };
+            let calls = SharedCalls::read(&log, GROUP, &state).unwrap();
+            Self { files, log, flipped, calls }
+        }
+
+        fn knows(&self, index: u64) -> bool {
+            self.calls.lock().find(CallId(index.into())) == Some((index, 0))
+        }
+    }
+
+    fn place_of(files: &MemoryFiles, text: &[u8]) -> (PathBuf, u64) {
+        let mut place = None;
+        files.visit_contents(Path::new("/log"), |path, offset, contents| {
+            if let Some(at) = contents.windows(text.len()).position(|window| window == text) {
+                place = Some((path.to_owned(), offset + at as u64));
+            }
+        });
+        place.unwrap()
+    }
+
+    #[test]
+    fn calls_that_damage_has_hidden_are_read_after_the_repair() {
+        let started = Started::new();
+        assert!(started.knows(ENTRIES - 1), "the calls after the damage are known at once");
+        assert!(!started.calls.try_to_complete(&started.log, GROUP, NOW_MS));
+        assert!(!started.knows(DAMAGED_ENTRY));
+
+        started.files.flip(&started.flipped.0, started.flipped.1).unwrap();
+        assert!(started.calls.try_to_complete(&started.log, GROUP, NOW_MS));
+        assert!((0..ENTRIES).all(|index| started.knows(index)));
+        assert_eq!(started.calls.lock().knows_since(), 0);
+    }
+
+    #[test]
+    fn damage_stops_to_matter_once_the_hidden_calls_are_too_old_for_a_retry() {
+        let started = Started::new();
+        let last_retry_ms = START_MS + DAMAGED_ENTRY + RecentCalls::RETENTION_MS;
+        assert!(!started.calls.try_to_complete(&started.log, GROUP, last_retry_ms));
+        let later_ms = NOW_MS + RecentCalls::RETENTION_MS + CLOCK_OFFSET_MS_MAX;
+        assert!(started.calls.try_to_complete(&started.log, GROUP, later_ms));
+    }
 }

@@ -52,7 +52,7 @@ pub async fn restore_lost_votes(log: &Log) -> io::Result<()> {
 }
 
 /// Whether an error says that the log's files could not be read.
-pub(super) fn is_unreadable(error: &io::Error) -> bool {
+fn is_unreadable(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     cause.is_some_and(watertable_log::Error::is_unreadable)
 }

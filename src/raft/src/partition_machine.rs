@@ -22,8 +22,7 @@ use watertable_log::{Lane, Log};
 use watertable_storage::{Items, ItemsView, aside};
 
 use super::{
-    calls::{SharedCalls, read_recent_calls},
-    log_store::is_unreadable,
+    calls::SharedCalls,
     machine::{Children, LogPoint, Payload, StateMachine},
     snapshot::{Header, SnapshotSender, Spool},
     type_config::{LoggedMembers, Members},
@@ -171,12 +170,7 @@ impl PartitionMachine {
         persisted.step_back_to_log(group, &log);
         check_log_length(group, &persisted.state, &log)?;
         let published = watch::Sender::new(persisted.state.clone());
-        let calls = SharedCalls::default();
-        *calls.lock() = match read_recent_calls(&log, group, &persisted.state) {
-            // The replica is needed, also for the repair of its log. Retries of earlier writes then end as unknown.
-            Err(error) if is_unreadable(&error) => RecentCalls::since(persisted.state.now_ms),
-            calls => calls?,
-        };
+        let calls = SharedCalls::read(&log, group, &persisted.state)?;
         let readers = watch::Sender::new(persisted.readers.clone());
         let machine = Self {
             group,

@@ -58,6 +58,13 @@ impl RecentCalls {
         self.young.offsets.insert(half(call), offset.index << ORDINAL_BITS | u64::from(offset.ordinal));
     }
 
+    /// Adds the calls that come directly before [`knows_since`](Self::knows_since).
+    pub fn add_earlier(&mut self, earlier: Self) {
+        self.old.began_ms = self.old.began_ms.min(earlier.knows_since());
+        self.old.offsets.extend(earlier.old.offsets);
+        self.old.offsets.extend(earlier.young.offsets);
+    }
+
     /// Forgets calls that are too old. `now_ms` must come from the clock of the entries' time stamps.
     pub fn forget(&mut self, now_ms: u64) {
         if now_ms.saturating_sub(self.young.began_ms) >= Self::RETENTION_MS

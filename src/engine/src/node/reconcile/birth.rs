@@ -157,7 +157,10 @@ impl PartitionRequest for GetRecentCalls {
         ReadFrom::AnyReplica
     }
 
-    async fn handle(self, _: &Node, replica: &Replica) -> Result<RecentCalls, Error> {
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<RecentCalls, Error> {
+        if !replica.calls.try_to_complete(node.log(), replica.group.id(), node.now_ms()) {
+            return Err(Error::Damaged);
+        }
         let behind = || Error::unavailable("the replica has not applied its seal yet");
         has_applied_seal(replica).then(|| replica.calls.lock().clone()).ok_or_else(behind)
     }

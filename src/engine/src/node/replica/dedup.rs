@@ -79,6 +79,7 @@ impl Deduplicator {
 
     /// The earlier response to this write, if there is one. `now_ms` is by the clock that stamps entries.
     /// [`Error::Unknown`] if the write may have been applied so long ago that its call is forgotten.
+    /// [`Error::Damaged`] if its call may be in a part of the log that is yet to be repaired.
     pub(crate) fn find(&self, write: &Write, now_ms: u64) -> Option<WriteResult> {
         let call = write.call?;
         if let Some(result) = self.responses.get(&call.id) {
@@ -87,13 +88,19 @@ impl Deduplicator {
         let inherited = self.inherited.lock();
         let Some(inherited) = &*inherited else { return Some(Err(Error::splitting())) };
         let mut known_since_ms = 0;
+        let mut are_calls_hidden = false;
         for (group, calls) in [&self.own].into_iter().chain(inherited) {
+            are_calls_hidden |= !calls.try_to_complete(&self.log, *group, now_ms);
             let calls = calls.lock();
             if let Some((index, ordinal)) = calls.find(call.id) {
                 let entry = EntryCache::default().read(&self.log, *group, index);
                 return Self::output_from_log(entry, ordinal, call.id, write).transpose();
             }
             known_since_ms = known_since_ms.max(calls.knows_since());
+        }
+        // A single node cannot get the hidden calls back, so waiting would not help there.
+        if are_calls_hidden && !self.log.is_beyond_repair() {
+            return Some(Err(Error::Damaged));
         }
         // The attempt may have been stamped by a slow clock.
         let first_attempt_ms = now_ms.saturating_sub(call.tried_ms + CLOCK_OFFSET_MS_MAX);

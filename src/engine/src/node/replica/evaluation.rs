@@ -125,7 +125,11 @@ impl ReplicaLoop {
 
     /// Returns the error for a write whose item cannot be read. A retry may find another leader.
     fn on_unreadable(&self, error: impl ItemsError) -> Error {
-        let error = Error::unreadable_items(error);
+        self.note_damage(Error::unreadable_items(error))
+    }
+
+    /// If the error is damage, asks for a handover of the leadership, and returns an error that is retried.
+    fn note_damage(&self, error: Error) -> Error {
         if error == Error::Damaged {
             self.has_failed_on_damage.store(true, Ordering::Release);
             self.group.wake(); // sleeping groups are checked only rarely
@@ -206,7 +210,8 @@ impl ReplicaLoop {
             PendingResponse::Write { call: id, result, .. } if *id == Some(call.id) => Some(result.clone()),
             PendingResponse::Write { .. } | PendingResponse::Step(..) => None,
         });
-        in_this_entry.or_else(|| self.dedup.find(write, self.term.now_ms()))
+        let response = in_this_entry.or_else(|| self.dedup.find(write, self.term.now_ms()))?;
+        Some(response.map_err(|error| self.note_damage(error)))
     }
 
     /// Whether the stream or the archive needs old images.
