@@ -50,6 +50,9 @@ pub trait Repair {
     /// Ends the coming holes in these ranges, because the copy has all their items.
     fn close_coming_holes(&self, ranges: &[Span]);
 
+    /// Ends the coming holes that lie outside of these ranges, because no replica here has their keys.
+    fn close_coming_holes_outside(&self, owned: &[Span]);
+
     /// Cancels a salvage, and deletes its files.
     fn cancel_salvage(&self);
 

@@ -201,6 +201,25 @@ fn a_copy_is_filled_with_the_items_between_the_keys_of_a_damaged_block() {
 }
 
 #[test]
+fn a_key_that_is_written_where_no_replica_had_keys_is_readable_after_the_switch() {
+    let directory = tempfile::tempdir().unwrap();
+    let (items, mut model) = damaged_widely(directory.path());
+    while items.repair().coming_holes().is_none() {
+        items.repair().salvage(&[GROUP]).unwrap();
+    }
+    let hole = items.repair().coming_holes().unwrap().remove(0);
+    let hidden = within(&model, &hole);
+    let (owned_end, new_key) = (hidden[10].0.clone(), hidden[20].0.clone());
+
+    items.repair().close_coming_holes_outside(&[(Bytes::new(), Some(owned_end.clone()))]);
+    commit(&*items, &mut model, vec![(new_key.clone(), Some(value(7)))]);
+    salvage(&*items, |_| {});
+
+    assert_eq!(items.get(&new_key).unwrap(), Some(value(7)));
+    assert_eq!(items.repair().holes(), [(hole.0, Some(owned_end))]);
+}
+
+#[test]
 fn a_salvage_that_is_cut_off_leaves_the_old_files_in_use() {
     let directory = tempfile::tempdir().unwrap();
     let (items, model) = damaged(Engine::Fjall, directory.path());

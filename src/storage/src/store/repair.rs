@@ -133,6 +133,12 @@ impl Repair for Store {
         }
     }
 
+    fn close_coming_holes_outside(&self, owned: &[Span]) {
+        if let Some(salvage) = self.running_salvage().as_mut() {
+            salvage.close_holes_outside(&KeyRange::all(owned));
+        }
+    }
+
     fn cancel_salvage(&self) {
         let salvage = self.running_salvage().take();
         self.disk.pause_at_last().set_successor(None);

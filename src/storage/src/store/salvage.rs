@@ -72,6 +72,11 @@ impl Salvage {
         self.holes = Holes::default().with(&self.holes).without(ranges).ranges().to_vec();
     }
 
+    pub(super) fn close_holes_outside(&mut self, owned: &[KeyRange]) {
+        let outside = Holes::default().with(&self.holes).without(owned);
+        self.close_holes(outside.ranges());
+    }
+
     pub(super) fn step(
         &mut self,
         store: &Store,

@@ -167,7 +167,7 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
         return Ok(());
     }
     let owners = owners(node).await.map_err(|error| error.to_string())?;
-    let owned: Vec<Span> = owners.iter().flat_map(|owner| all_ranges(owner.table, owner.range)).collect();
+    let owned = ranges_of(&owners);
     on_store(node, move |store| store.forget_holes_outside(&owned)).await?;
     let holes = node.items().repair().holes();
     let mut result = Ok(());
@@ -260,6 +260,11 @@ pub(super) async fn owners(node: &Node) -> Result<Vec<Partition>, Error> {
         Ok(owners)
     })
     .await?
+}
+
+/// All ranges of stored keys that belong to some partitions.
+pub(super) fn ranges_of(partitions: &[Partition]) -> Vec<Span> {
+    partitions.iter().flat_map(|partition| all_ranges(partition.table, partition.range)).collect()
 }
 
 /// Refills a range. A part that no other replica can read stays a hole, but does not hold up the rest.
