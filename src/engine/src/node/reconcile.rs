@@ -10,6 +10,7 @@
 mod birth;
 mod launch;
 mod lost;
+mod old_keys;
 mod removal;
 pub(super) mod survivor;
 
@@ -29,7 +30,7 @@ use watertable_core::{
 use watertable_raft::Timing;
 
 pub(super) use self::lost::LostReplicas;
-use self::{launch::Launch, removal::Removal};
+use self::{launch::Launch, old_keys::OldKeys, removal::Removal};
 use super::{Node, Replica, replica::rest};
 
 /// Delay before retrying to start or remove a replica.
@@ -51,7 +52,7 @@ pub(super) async fn run(node: Node, timing: Timing) {
         deleting: BTreeMap::new(),
         awaited_seals: BTreeSet::new(),
         recovered: BTreeSet::new(),
-        has_old_keys: true,
+        old_keys: OldKeys::default(),
     };
     loop {
         let is_synced = *synced.borrow_and_update();
@@ -104,8 +105,7 @@ struct Reconciler {
     awaited_seals: BTreeSet<GroupId>,
     /// The partitions that were made to continue alone here, each with its epoch then.
     recovered: BTreeSet<(GroupId, u64)>,
-    /// Whether the disk may have keys of tables that are gone.
-    has_old_keys: bool,
+    old_keys: OldKeys,
 }
 
 impl Reconciler {
@@ -173,8 +173,8 @@ impl Reconciler {
         }
         self.delete(removals);
         self.report_strays(strays);
-        if self.has_old_keys && is_synced && self.jobs.is_empty() && node.is_encrypted() {
-            self.has_old_keys = !removal::remove_unused_keys(&node, &catalog).await;
+        if is_synced && self.jobs.is_empty() && node.is_encrypted() {
+            self.old_keys.remove(&node, &catalog).await;
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ impl Reconciler {
     fn delete(&mut self, groups: BTreeSet<GroupId>) {
         if !groups.is_empty() {
             let removals = groups.iter().map(|group| (*group, self.deleting[group])).collect_tree();
-            self.has_old_keys = true;
+            self.old_keys = OldKeys::Possible;
             self.add_job(groups, removal::delete(self.node.clone(), removals));
         }
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, sync::PoisonError};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use watertable_core::{
-    catalog::{Catalog, Command, MoveCommand, Partition},
+    catalog::{Command, MoveCommand, Partition},
     model::{
         HashRange,
         id::{GroupId, TableId},
@@ -13,7 +13,6 @@ use watertable_core::{
     partition::all_ranges,
     tree::CollectTree,
 };
-use watertable_encryption::Needed;
 use watertable_log::Log;
 use watertable_raft::read_partition_state;
 use watertable_storage as storage;
@@ -105,26 +104,6 @@ fn is_done(result: io::Result<Result<(), storage::Error>>) -> bool {
     result
         .inspect_err(|error| tracing::warn!(%error, "could not delete the items of removed replicas"))
         .is_ok()
-}
-
-/// Removes the keys of tables and partitions that no longer exist; returns whether that was done. Their replicas must be
-/// gone from the disk: a replica that is found there after a crash may be started once more.
-pub(super) async fn remove_unused_keys(node: &Node, catalog: &Catalog) -> bool {
-    let tables = Needed { live: catalog.tables.keys().map(|id| id.0).collect(), last: catalog.last_table };
-    let groups = catalog.partitions.keys().chain([&GroupId::CATALOG]);
-    let groups = Needed { live: groups.map(|id| id.0).collect(), last: catalog.last_group };
-    let shared = node.shared.clone();
-    let pruned = node.environment().flushing(move || {
-        // After a crash, the store could not finish a removal whose items it cannot decrypt.
-        shared.items.flush().map_err(io::Error::other)?;
-        shared.key_files.as_ref().map_or(Ok(()), |key_files| key_files.prune(&tables, &groups))
-    });
-    let pruned = pruned.await.flatten();
-    match &pruned {
-        Ok(()) => tracing::debug!("removed the keys of deleted tables"),
-        Err(error) => tracing::warn!(%error, "could not remove the keys of deleted tables"),
-    }
-    pruned.is_ok()
 }
 
 /// Deletes the log of a group. Returns whether that was done.
