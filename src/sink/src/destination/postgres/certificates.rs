@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{
 use x509_cert::{
     Version,
     der::{
-        self, AnyRef, Decode, Encode, Tag,
+        self, AnyRef, Decode, Encode, Reader, SliceReader, Tag,
         oid::{
             AssociatedOid,
             db::{rfc4519::CN, rfc5280::ID_KP_SERVER_AUTH},
@@ -33,7 +33,11 @@ use x509_cert::{
 /// How many authorities may lie between a certificate and its root.
 const INTERMEDIATES_MAX: u8 = 4;
 
-pub(super) struct Certificate(x509_cert::Certificate);
+pub(super) struct Certificate {
+    parsed: x509_cert::Certificate,
+    /// The part that the issuer has signed, as it was sent. Encoding `parsed` again would rewrite unusual dates.
+    signed: Vec<u8>,
+}
 
 fn malformed(_: der::Error) -> Fault {
     Fault::BadEncoding
@@ -61,24 +65,27 @@ fn verify_signature(
 
 impl Certificate {
     pub(super) fn parse(der: &CertificateDer<'_>) -> Result<Self, Fault> {
-        x509_cert::Certificate::from_der(der).map(Self).map_err(malformed)
+        let parsed = x509_cert::Certificate::from_der(der).map_err(malformed)?;
+        let parts = AnyRef::from_der(der).map_err(malformed)?.value();
+        let signed = SliceReader::new(parts).and_then(|mut parts| parts.tlv_bytes()).map_err(malformed)?;
+        Ok(Self { parsed, signed: signed.to_vec() })
     }
 
     fn extension<'a, T: Decode<'a, Error = der::Error> + AssociatedOid>(
         &'a self,
     ) -> Result<Option<T>, Fault> {
-        Ok(self.0.tbs_certificate().get_extension().map_err(malformed)?.map(|(_, extension)| extension))
+        Ok(self.parsed.tbs_certificate().get_extension().map_err(malformed)?.map(|(_, extension)| extension))
     }
 
     /// Whether rustls's verifier refuses it for its kind alone.
     pub(super) fn is_unfit_for_the_web(&self) -> bool {
         let constraints = self.extension::<BasicConstraints>().ok().flatten();
-        self.0.tbs_certificate().version() != Version::V3
+        self.parsed.tbs_certificate().version() != Version::V3
             || constraints.is_some_and(|constraints| constraints.ca)
     }
 
     pub(super) fn public_key(&self) -> Result<SubjectPublicKeyInfoDer<'static>, Fault> {
-        Ok(self.0.tbs_certificate().subject_public_key_info().to_der().map_err(malformed)?.into())
+        Ok(self.parsed.tbs_certificate().subject_public_key_info().to_der().map_err(malformed)?.into())
     }
 
     /// Checks that this certificate's key has signed a message.
@@ -88,7 +95,12 @@ impl Certificate {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), Fault> {
-        verify_signature(self.0.tbs_certificate().subject_public_key_info(), algorithms, message, signature)
+        verify_signature(
+            self.parsed.tbs_certificate().subject_public_key_info(),
+            algorithms,
+            message,
+            signature,
+        )
     }
 
     fn is_signed_by(
@@ -96,11 +108,10 @@ impl Certificate {
         key: &SubjectPublicKeyInfoOwned,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<bool, Fault> {
-        let kind = contents(self.0.signature_algorithm())?;
+        let kind = contents(self.parsed.signature_algorithm())?;
         let mut fitting = algorithms.all.to_vec();
         fitting.retain(|algorithm| algorithm.signature_alg_id().as_ref() == kind);
-        let signed = self.0.tbs_certificate().to_der().map_err(malformed)?;
-        Ok(verify_signature(key, &fitting, &signed, self.0.signature().raw_bytes()).is_ok())
+        Ok(verify_signature(key, &fitting, &self.signed, self.parsed.signature().raw_bytes()).is_ok())
     }
 
     fn is_signed_by_root(
@@ -108,7 +119,7 @@ impl Certificate {
         roots: &[TrustAnchor<'_>],
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<bool, Fault> {
-        let issuer = contents(self.0.tbs_certificate().issuer())?;
+        let issuer = contents(self.parsed.tbs_certificate().issuer())?;
         for root in roots.iter().filter(|root| *root.subject == issuer && root.name_constraints.is_none()) {
             let key = AnyRef::new(Tag::Sequence, &root.subject_public_key_info).and_then(AnyRef::decode_as);
             if self.is_signed_by(&key.map_err(malformed)?, algorithms)? {
@@ -122,7 +133,7 @@ impl Certificate {
     fn check_alone(&self, now: UnixTime) -> Result<(), Fault> {
         const UNDERSTOOD: [der::oid::ObjectIdentifier; 4] =
             [BasicConstraints::OID, KeyUsage::OID, ExtendedKeyUsage::OID, SubjectAltName::OID];
-        let signed = self.0.tbs_certificate();
+        let signed = self.parsed.tbs_certificate();
         if now.as_secs() < signed.validity().not_before.to_unix_duration().as_secs() {
             return Err(Fault::NotValidYet);
         }
@@ -176,8 +187,8 @@ impl Certificate {
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<&'a Self, Fault> {
         for candidate in candidates {
-            let signed = candidate.0.tbs_certificate();
-            if signed.subject() == self.0.tbs_certificate().issuer()
+            let signed = candidate.parsed.tbs_certificate();
+            if signed.subject() == self.parsed.tbs_certificate().issuer()
                 && candidate.may_sign(authorities_below)?
                 && self.is_signed_by(signed.subject_public_key_info(), algorithms)?
             {
@@ -211,7 +222,7 @@ impl Certificate {
     }
 
     fn common_name(&self) -> Option<&str> {
-        let mut attributes = self.0.tbs_certificate().subject().iter();
+        let mut attributes = self.parsed.tbs_certificate().subject().iter();
         str::from_utf8(attributes.find(|attribute| attribute.oid == CN)?.value.value()).ok()
     }
 }
@@ -235,7 +246,28 @@ fn matches_host(pattern: &str, host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SigningKey};
+
     use super::*;
+
+    #[test]
+    fn a_signature_holds_for_a_date_before_2050_with_four_digits_for_its_year() {
+        let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
+        let mut params = CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(2060, 1, 1);
+        let mut der = params.self_signed(&key).unwrap().der().to_vec();
+        let year_at = der.windows(8).position(|date| date == b"20600101").unwrap();
+        der[year_at..year_at + 4].copy_from_slice(b"2040");
+        let signature = key.sign(&Certificate::parse(&der.as_slice().into()).unwrap().signed).unwrap();
+        let signature_at = der.len() - signature.len();
+        der[signature_at..].copy_from_slice(&signature);
+
+        let certificate = Certificate::parse(&der.as_slice().into()).unwrap();
+        assert!(certificate.signed.windows(8).any(|date| date == b"20400101"));
+        let own_key = certificate.parsed.tbs_certificate().subject_public_key_info();
+        let algorithms = watertable_wire::rpc::tls_provider().signature_verification_algorithms;
+        assert!(certificate.is_signed_by(own_key, algorithms).unwrap());
+    }
 
     #[test]
     fn a_wildcard_stands_for_one_label() {
