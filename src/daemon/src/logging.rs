@@ -116,6 +116,8 @@ impl<'a> Filter<'a> {
         directives.push("lsm_tree::compaction::worker=off".to_owned());
         // It logs each read of a bad block, without the file. The store logs the damage once.
         directives.push("lsm_tree::table::block=off".to_owned());
+        // At each start on a machine with many cores, it warns that its cache has small shards.
+        directives.push("lsm_tree::tree=error".to_owned());
         let targets = directives.join(",").parse();
         Ok(Self {
             targets: targets.map_err(|error| Error::Invalid(format!("log filter: {error}")))?,
