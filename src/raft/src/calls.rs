@@ -27,7 +27,7 @@ pub struct SharedCalls(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     calls: Mutex<RecentCalls>,
-    /// Present while damage keeps some recent entries from being read. It is locked before `calls`.
+    /// Present while damage keeps some recent entries from being read.
     unread: Mutex<Option<Unread>>,
 }
 
@@ -72,20 +72,34 @@ impl SharedCalls {
         self.0.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the calls that damage has hidden so far, if there are any. Returns whether no recent call is hidden any more.
-    /// Until then, a write whose call is not found may be a retry.
-    pub fn try_to_complete(&self, log: &Log, group: GroupId, now_ms: u64) -> bool {
-        let mut unread = self.0.unread.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(rest) = *unread else { return true };
+    /// Whether damage of the log hides recent calls. If so, a write whose call is not found may still be a retry.
+    pub fn are_some_hidden(&self) -> bool {
+        self.unread().is_some()
+    }
+
+    /// Treats the hidden calls like those that are too old to be remembered.
+    pub fn forget_hidden(&self) {
+        *self.unread() = None;
+    }
+
+    /// Reads the hidden calls, as far as the log is repaired. This blocks, and only one task may call it.
+    pub fn read_hidden(&self, log: &Log, group: GroupId, now_ms: u64) -> io::Result<()> {
+        let Some(rest) = *self.unread() else { return Ok(()) };
         let is_expired = now_ms > rest.newest_ms + RecentCalls::RETENTION_MS + CLOCK_OFFSET_MS_MAX;
         let are_later_calls_forgotten = self.lock().knows_since() > rest.newest_ms;
         if is_expired || are_later_calls_forgotten {
-            *unread = None;
-        } else if let Ok((earlier, still_unread)) = read_backwards(log, group, rest) {
-            self.lock().add_earlier(earlier);
-            *unread = still_unread;
+            self.forget_hidden();
+            return Ok(());
         }
-        unread.is_none()
+        let (earlier, still_unread) = read_backwards(log, group, rest)?;
+        // The calls come first, so that they can be found as soon as none counts as hidden.
+        self.lock().add_earlier(earlier);
+        *self.unread() = still_unread;
+        Ok(())
+    }
+
+    fn unread(&self) -> MutexGuard<'_, Option<Unread>> {
+        self.0.unread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -189,6 +203,11 @@ mod tests {
             Self { files, log, flipped, calls }
         }
 
+        fn is_complete_at(&self, now_ms: u64) -> bool {
+            self.calls.read_hidden(&self.log, GROUP, now_ms).unwrap();
+            !self.calls.are_some_hidden()
+        }
+
         fn knows(&self, index: u64) -> bool {
             self.calls.lock().find(CallId(index.into())) == Some((index, 0))
         }
@@ -208,11 +227,11 @@ mod tests {
     fn calls_that_damage_has_hidden_are_read_after_the_repair() {
         let started = Started::new();
         assert!(started.knows(ENTRIES - 1), "the calls after the damage are known at once");
-        assert!(!started.calls.try_to_complete(&started.log, GROUP, NOW_MS));
+        assert!(!started.is_complete_at(NOW_MS));
         assert!(!started.knows(DAMAGED_ENTRY));
 
         started.files.flip(&started.flipped.0, started.flipped.1).unwrap();
-        assert!(started.calls.try_to_complete(&started.log, GROUP, NOW_MS));
+        assert!(started.is_complete_at(NOW_MS));
         assert!((0..ENTRIES).all(|index| started.knows(index)));
         assert_eq!(started.calls.lock().knows_since(), 0);
     }
@@ -221,8 +240,8 @@ mod tests {
     fn damage_stops_to_matter_once_the_hidden_calls_are_too_old_for_a_retry() {
         let started = Started::new();
         let last_retry_ms = START_MS + DAMAGED_ENTRY + RecentCalls::RETENTION_MS;
-        assert!(!started.calls.try_to_complete(&started.log, GROUP, last_retry_ms));
+        assert!(!started.is_complete_at(last_retry_ms));
         let later_ms = NOW_MS + RecentCalls::RETENTION_MS + CLOCK_OFFSET_MS_MAX;
-        assert!(started.calls.try_to_complete(&started.log, GROUP, later_ms));
+        assert!(started.is_complete_at(later_ms));
     }
 }

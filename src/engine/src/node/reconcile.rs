@@ -8,6 +8,7 @@
 //! it neither takes a half-deleted replica for a whole one, nor lacks the fence of a new one.
 
 mod birth;
+mod hidden_calls;
 mod launch;
 mod lost;
 mod old_keys;

@@ -105,7 +105,7 @@ pub(super) fn inherit_calls(node: &Node, catalog: &Catalog, replica: &Arc<Replic
     let ancestors = recent_ancestors(node, catalog, replica);
     let local = |group: &GroupId| {
         let ancestor = node.running_replica(*group).filter(|ancestor| has_applied_seal(ancestor))?;
-        Some((*group, ancestor.calls.clone()))
+        (!ancestor.calls.are_some_hidden()).then(|| (*group, ancestor.calls.clone()))
     };
     *replica.inherited_calls.lock() = ancestors.iter().map(local).collect();
     if !ancestors.is_empty() {
@@ -157,8 +157,8 @@ impl PartitionRequest for GetRecentCalls {
         ReadFrom::AnyReplica
     }
 
-    async fn handle(self, node: &Node, replica: &Replica) -> Result<RecentCalls, Error> {
-        if !replica.calls.try_to_complete(node.log(), replica.group.id(), node.now_ms()) {
+    async fn handle(self, _: &Node, replica: &Replica) -> Result<RecentCalls, Error> {
+        if replica.calls.are_some_hidden() {
             return Err(Error::Damaged);
         }
         let behind = || Error::unavailable("the replica has not applied its seal yet");

@@ -16,7 +16,7 @@ use watertable_core::{
 };
 use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing};
 
-use super::birth;
+use super::{birth, hidden_calls};
 use crate::node::{
     Node,
     replica::{Context, PartitionView, ReplicaLoop},
@@ -105,6 +105,7 @@ pub(super) async fn start_replica(
     };
     let (replica_loop, replica) = ReplicaLoop::new(context, view, member);
     let replica = Arc::new(replica);
+    hidden_calls::attend(node, partition, &replica);
     birth::inherit_calls(node, catalog, &replica);
     let name = table.map(|table| table.label(node.is_encrypted()));
     tracing::info!(group = group.0, table = name, "replica started");

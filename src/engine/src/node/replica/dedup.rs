@@ -88,9 +88,9 @@ impl Deduplicator {
         let inherited = self.inherited.lock();
         let Some(inherited) = &*inherited else { return Some(Err(Error::splitting())) };
         let mut known_since_ms = 0;
-        let mut are_calls_hidden = false;
+        // This is asked first, because the hidden calls may be added at any moment.
+        let are_calls_hidden = self.own.1.are_some_hidden();
         for (group, calls) in [&self.own].into_iter().chain(inherited) {
-            are_calls_hidden |= !calls.try_to_complete(&self.log, *group, now_ms);
             let calls = calls.lock();
             if let Some((index, ordinal)) = calls.find(call.id) {
                 let entry = EntryCache::default().read(&self.log, *group, index);
@@ -98,8 +98,7 @@ impl Deduplicator {
             }
             known_since_ms = known_since_ms.max(calls.knows_since());
         }
-        // A single node cannot get the hidden calls back, so waiting would not help there.
-        if are_calls_hidden && !self.log.is_beyond_repair() {
+        if are_calls_hidden {
             return Some(Err(Error::Damaged));
         }
         // The attempt may have been stamped by a slow clock.
