@@ -157,7 +157,6 @@ async fn copy(node: &Node) -> Result<(), String> {
 /// files can still serve those by their keys. So they stay in use for as long as they take writes.
 async fn switch_to_new_files(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
     cancel_if_packed(node).await?;
-    close_unowned_holes(node).await?;
     let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
     if !is_starved(node) {
         overlap::secure_holes(node, &holes, backoff).await?;
@@ -169,18 +168,6 @@ async fn switch_to_new_files(node: &Node, backoff: &mut Backoff) -> Result<(), S
     node.shared.repairs.state().item_failures = 0;
     tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");
     Ok(())
-}
-
-/// A table that is created from now on must not begin within a hole. Nothing would secure that part of the hole, so all replicas
-/// of the table could switch to files that cannot read it. The copy gets every later write, so it lacks nothing of such a table.
-async fn close_unowned_holes(node: &Node) -> Result<(), String> {
-    let owners = refill::owners(node).await.map_err(|error| error.to_string())?;
-    let owned = refill::ranges_of(&owners);
-    let close = move |store: &dyn Repair| {
-        store.close_coming_holes_outside(&owned);
-        Ok(())
-    };
-    on_store(node, close).await
 }
 
 async fn coming_holes(node: &Node) -> Result<Option<Vec<Span>>, String> {

@@ -19,13 +19,14 @@ use watertable_core::{
     model::id::GroupId,
     partition::{Space, Span, range_of},
 };
-use watertable_storage::{ItemPage, Items, ItemsView};
+use watertable_storage::{ItemPage, Items, ItemsView, Repair};
 
 use super::{
     FETCH_TIMEOUT, RETRY_PAUSE,
     counts::{Proof, is_counted},
     intersection,
     items::on_store,
+    parts_in,
     refill::{self, NoPage, PAGE_BYTES, Page, STORE_CHANGED},
     wake_everywhere,
 };
@@ -97,20 +98,24 @@ impl Backoff {
 
 /// Makes sure that each coming hole of the store's copy can be refilled, or else is filled now. Errors: why one is neither.
 pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Backoff) -> Result<(), String> {
+    let mut owners = refill::owners(node).await.map_err(|error| error.to_string())?;
+    close_unowned_holes(node, &owners).await?;
+    owners.retain(|owner| !parts_in(owner, holes).is_empty());
     let mut filled = Vec::new();
-    for owner in refill::owners(node).await.map_err(|error| error.to_string())? {
+    for owner in &owners {
         for space in Space::all() {
-            let mut parts = parts_in_space(&owner, space, holes);
+            let mut parts = parts_in_space(owner, space, holes);
             parts.retain(|part| !filled.contains(part));
             let secured = match refill::check_donors(node, owner.group, &parts).await {
                 Ok(()) => Ok(Vec::new()),
                 Err(NoPage { reason, damage_ends }) if damage_ends.is_empty() => Err(reason),
-                Err(_) => fill(node, &owner, space, holes, backoff).await,
+                Err(_) => fill(node, owner, space, holes, backoff).await,
             };
             match secured {
                 Ok(parts) => filled.extend(parts),
                 Err(reason) => {
-                    wake_everywhere(node, vec![owner.group]);
+                    // All of them, or else each resting partition would fail an attempt of its own.
+                    wake_everywhere(node, owners.iter().map(|owner| owner.group).collect());
                     return Err(format!("partition {}: {reason}", owner.group));
                 }
             }
@@ -118,6 +123,17 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
     }
     *backoff = Backoff::default();
     Ok(())
+}
+
+/// A table that is created from now on must not begin within a hole. Nothing would secure that part of the hole, so all replicas
+/// of the table could switch to files that cannot read it. The copy gets every later write, so it lacks nothing of such a table.
+async fn close_unowned_holes(node: &Node, owners: &[Partition]) -> Result<(), String> {
+    let owned = refill::ranges_of(owners);
+    let close = move |store: &dyn Repair| {
+        store.close_coming_holes_outside(&owned);
+        Ok(())
+    };
+    on_store(node, close).await
 }
 
 /// The parts of some holes that lie in one space of a partition.
