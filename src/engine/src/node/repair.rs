@@ -178,7 +178,7 @@ pub(crate) fn parts_in(partition: &Partition, ranges: &[Span]) -> Vec<Span> {
     ranges.iter().flat_map(|range| own.iter().filter_map(|own| intersection(own, range))).collect()
 }
 
-fn intersection((from, to): &Span, (other_from, other_to): &Span) -> Option<Span> {
+pub(super) fn intersection((from, to): &Span, (other_from, other_to): &Span) -> Option<Span> {
     let from = from.max(other_from);
     let to = to.iter().chain(other_to).min();
     to.is_none_or(|to| from < to).then(|| (from.clone(), to.cloned()))

@@ -7,16 +7,21 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 use watertable_core::{
-    catalog::Partition,
+    catalog::{Catalog, Partition},
     health::dissenters,
     model::{
         format,
         id::{GroupId, NodeId},
     },
+    partition::Span,
 };
 
 use super::digests::{AskForDigests, DigestState, Distrust, GetDigest};
-use crate::node::{Node, routing::partition::ask_replica};
+use crate::node::{
+    Node,
+    repair::{intersection, parts_in},
+    routing::partition::ask_replica,
+};
 
 /// How often a partition is tried before it counts as unchecked, and the pause between the tries.
 const TRIES: u32 = 3;
@@ -107,7 +112,10 @@ async fn verify_items(node: &Node, is_urgent: bool) {
         };
         let file = match verified {
             Ok(Some(file)) => file,
-            Ok(None) => return,
+            Ok(None) => {
+                let has_holes = has_uncompared_holes(&node.catalog(), &node.items().repair().holes());
+                return scrubs.update(|pass| pass.damaged_files += u64::from(has_holes));
+            }
             Err(error) => {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
@@ -122,15 +130,29 @@ async fn verify_items(node: &Node, is_urgent: bool) {
     }
 }
 
+/// Whether a repair has left holes in the store that no comparison of replicas would find: only tables in use are compared.
+fn has_uncompared_holes(catalog: &Catalog, holes: &[Span]) -> bool {
+    if holes.is_empty() {
+        return false;
+    }
+    let (used, deleted): (Vec<&Partition>, Vec<&Partition>) =
+        catalog.partitions.values().partition(|partition| is_in_use(catalog, partition));
+    let used_parts: Vec<Span> = used.into_iter().flat_map(|partition| parts_in(partition, holes)).collect();
+    let is_unused = |hole: &Span| used_parts.iter().all(|part| intersection(part, hole).is_none());
+    deleted.into_iter().any(|partition| !parts_in(partition, holes).is_empty()) || holes.iter().any(is_unused)
+}
+
+fn is_in_use(catalog: &Catalog, partition: &Partition) -> bool {
+    catalog.tables.get(&partition.table).is_some_and(|table| table.deleted_ms.is_none())
+}
+
 /// Compares the replicas of a partition, and notes the result. Returns its children, if they have taken its items meanwhile.
 async fn check_partition(node: &Node, group: GroupId, is_urgent: bool) -> Vec<GroupId> {
     let began_split = node.catalog().partitions.get(&group).is_some_and(Partition::is_split);
     for _ in 0..TRIES {
         let catalog = node.catalog();
-        let is_in_use = |partition: &&Partition| {
-            catalog.tables.get(&partition.table).is_some_and(|table| table.deleted_ms.is_none())
-        };
-        let Some(partition) = catalog.partitions.get(&group).filter(is_in_use) else { return Vec::new() };
+        let partition = catalog.partitions.get(&group).filter(|partition| is_in_use(&catalog, partition));
+        let Some(partition) = partition else { return Vec::new() };
         if partition.is_split() {
             return if began_split { Vec::new() } else { partition.children().to_vec() };
         }
