@@ -272,7 +272,9 @@ impl Reconciler {
         let removal = removal::stop(&self.node, group, partition, epoch).await;
         let removal =
             removal.map_err(|error| format!("the state of replica {group} cannot be read: {error}"))?;
-        self.deleting.entry(group).or_insert(removal).epoch = epoch;
+        let removal =
+            self.deleting.entry(group).and_modify(|earlier| earlier.is_retry = true).or_insert(removal);
+        removal.epoch = epoch;
         Ok(())
     }
 

@@ -26,6 +26,8 @@ pub(super) struct Removal {
     items: Option<(TableId, HashRange)>,
     /// If it has moved: the epoch in which it became obsolete.
     pub epoch: Option<u64>,
+    /// Whether an attempt has failed before. Damage can make attempts fail for long, and only the first is logged.
+    pub is_retry: bool,
 }
 
 impl Removal {
@@ -57,7 +59,7 @@ pub(super) async fn stop(
     // Otherwise the items in its range are those of its children or an ancestor, if there are any.
     let state = read_partition_state(&*node.items().view().map_err(io::Error::other)?, group)?;
     let is_owner = state.applied.max(state.items_at).is_some() && !state.is_hollow;
-    Ok(Removal { items: items.filter(|_| is_owner), epoch })
+    Ok(Removal { items: items.filter(|_| is_owner), epoch, is_retry: false })
 }
 
 /// Deletes the items and the logs of stopped replicas, and tells the catalog of those that had moved. Returns whether all
@@ -71,11 +73,14 @@ pub(super) async fn delete(node: Node, removals: BTreeMap<GroupId, Removal>) -> 
     if (!moved.is_empty() || has_no_items) && !node.catalog_group().flush().await {
         return false;
     }
+    let is_retry = removals.values().all(|removal| removal.is_retry);
     let items = node.shared.items.clone();
     let begun = node.environment().flushing(move || {
         // Record all removals first: after a restart, only the store knows their ranges.
         for (group, removal) in &removals {
-            tracing::info!(%group, "replica removed");
+            if !removal.is_retry {
+                tracing::info!(%group, "replica removed");
+            }
             items.remove_begin(
                 *group,
                 &removal.items.map_or(Vec::new(), |(table, range)| all_ranges(table, range)),
@@ -85,25 +90,26 @@ pub(super) async fn delete(node: Node, removals: BTreeMap<GroupId, Removal>) -> 
         items.flush()
     });
     // Delete the logs before the items: that is quick, and on a full disk it frees space for the rest.
-    let are_logs_deleted = is_done(begun.await)
+    let are_logs_deleted = is_done(begun.await, is_retry)
         && !join_all(groups.iter().map(|group| remove_log(node.log(), *group))).await.contains(&false);
     let shared = node.shared.clone();
     let finished = node.environment().blocking(move || {
         let is_urgent = || shared.tasks.is_stopping() || shared.log.is_full() || !are_logs_deleted;
         shared.items.remove_finish(&groups, &is_urgent)
     });
-    if !is_done(finished.await) || !are_logs_deleted {
+    if !is_done(finished.await, is_retry) || !are_logs_deleted {
         return false;
     }
     moved.is_empty()
         || node.command(Command::Moves(MoveCommand::Release { node: node.id(), groups: moved })).await.is_ok()
 }
 
-fn is_done(result: io::Result<Result<(), storage::Error>>) -> bool {
-    let result = result.and_then(|result| result.map_err(io::Error::other));
-    result
-        .inspect_err(|error| tracing::warn!(%error, "could not delete the items of removed replicas"))
-        .is_ok()
+fn is_done(result: io::Result<Result<(), storage::Error>>, is_retry: bool) -> bool {
+    let Err(error) = result.and_then(|result| result.map_err(io::Error::other)) else { return true };
+    if !is_retry {
+        tracing::warn!(%error, "could not delete the items of removed replicas; retrying");
+    }
+    false
 }
 
 /// Deletes the log of a group. Returns whether that was done.
