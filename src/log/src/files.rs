@@ -68,8 +68,18 @@ pub(super) fn patiently<T>(mut pauses: u32, open: impl Fn() -> io::Result<T>) ->
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdFiles;
 
-/// Closing the file gives the lock back.
-impl FilesLock for fs::File {}
+/// A file whose lock this process holds.
+struct LockedFile(fs::File);
+
+impl FilesLock for LockedFile {}
+
+impl Drop for LockedFile {
+    /// Closing the file would not be enough: a child process that another thread is starting shares the file for a moment.
+    fn drop(&mut self) {
+        // If this fails, the lock still ends once the file is closed.
+        let _ = self.0.unlock();
+    }
+}
 
 impl Files for StdFiles {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -119,7 +129,7 @@ impl Files for StdFiles {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FilesLock>> {
         let file = fs::File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(LockedFile(file))),
             Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }
@@ -145,5 +155,23 @@ impl File for fs::File {
 
     fn set_length(&self, length: u64) -> io::Result<()> {
         self.set_len(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_although_a_child_process_still_shares_its_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("lock");
+        let file = fs::File::create(&path).unwrap();
+        file.try_lock().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        let lock = LockedFile(file);
+        assert!(StdFiles.lock(&path).is_err());
+        drop(lock);
+        assert!(StdFiles.lock(&path).is_ok());
     }
 }
