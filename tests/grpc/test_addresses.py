@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import socket
+import socketserver
 import subprocess
 import threading
 
@@ -148,3 +149,36 @@ def balancer(name, cluster, folder):
 def test_clients_outlast_a_frozen_node_behind_a_load_balancer(cluster, start, name, tmp_path):
     with balancer(name, cluster, tmp_path) as address:
         outlast(cluster, start, address, frozen(cluster.nodes[2]))
+
+
+@contextlib.contextmanager
+def forwarded(node, host):
+    """Yields an address on this host whose connections lead to the node."""
+
+    def pipe(source, destination):
+        with contextlib.suppress(OSError):
+            while received := source.recv(65536):
+                destination.sendall(received)
+        with contextlib.suppress(OSError):
+            destination.shutdown(socket.SHUT_RDWR)
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection(("127.0.0.1", node.port)) as upstream:
+                threading.Thread(target=pipe, args=(upstream, self.request), daemon=True).start()
+                pipe(self.request, upstream)
+
+    with socketserver.ThreadingTCPServer((host, 0), Handler) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"{host}:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+def test_a_certificate_counts_only_for_its_own_ip_address(cluster, start, language):
+    with forwarded(cluster.nodes[0], "127.0.0.1") as named, forwarded(cluster.nodes[0], "127.0.0.2") as other:
+        table = create(start(language, [named]))
+        assert start(language, [other], timeout=2).error("get", **table, key=item("a"))
+        assert start(language, [named]).error("get", **table, key=item("a")) is None

@@ -7,6 +7,7 @@ import * as grpc from "nice-grpc";
 
 import { Binding } from "./binding.js";
 import { UNSENT } from "./client/retry.js";
+import { withoutTls, withTls } from "./tls.js";
 import { ConsumersDefinition } from "./watertable/v1/consumers.js";
 import { type Item, ItemsDefinition } from "./watertable/v1/items.js";
 import { type Record as Change, ShardIteratorType, StreamsDefinition } from "./watertable/v1/streams.js";
@@ -51,11 +52,14 @@ export class Cluster {
 
   /** The nodes at these addresses, "host:port". `accessKey` is "ID:SECRET". With `ca`, in PEM, it uses TLS. */
   constructor(addresses = ["127.0.0.1:8000"], { accessKey, ca }: { accessKey?: string; ca?: Buffer } = {}) {
-    const credentials = ca ? grpc.ChannelCredentials.createSsl(ca) : grpc.ChannelCredentials.createInsecure();
+    const connect = (address: string) => {
+      const { credentials, options } = ca ? withTls(address, ca) : withoutTls();
+      return grpc.createChannel(address, credentials, { ...OPTIONS, ...options });
+    };
     const binding = new Binding(addresses);
     const bound = (address: string) => grpc.createClientFactory().use(binding.middleware(address));
     this.#nodes = addresses.map((address) => ({
-      channel: grpc.createChannel(address, credentials, OPTIONS),
+      channel: connect(address),
       factory: accessKey ? bound(address).use(signer(address, accessKey)) : bound(address),
     }));
   }

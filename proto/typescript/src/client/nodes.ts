@@ -5,6 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import * as grpc from "@grpc/grpc-js";
 
 import { Binding, HEADER } from "../binding.js";
+import { type Security, withoutTls, withTls } from "../tls.js";
 import type { Item } from "../watertable/v1/items.js";
 import { DescribeTableRequest, DescribeTableResponse } from "../watertable/v1/tables.js";
 import { Addresses } from "./addresses.js";
@@ -96,7 +97,7 @@ export class Nodes {
     readonly timeoutMillis: number;
     readonly #addresses: Addresses;
     readonly #accessKey: string | undefined;
-    readonly #credentials: grpc.ChannelCredentials;
+    readonly #securityFor: (address: string) => Security;
     readonly #binding: Binding;
     readonly #clients = new Map<string, grpc.Client>();
     readonly #routes = new Map<string, { expires: number; routes?: Routes }>();
@@ -115,9 +116,8 @@ export class Nodes {
         }
         if (accessKey && !accessKey.includes(":")) throw new TypeError("an access key is ID:SECRET");
         const isSecure = ca || urls.some((url) => url.startsWith("https://"));
-        this.#credentials = isSecure
-            ? grpc.credentials.createSsl(ca ? Buffer.from(ca) : null)
-            : grpc.credentials.createInsecure();
+        const authorities = ca ? Buffer.from(ca) : null;
+        this.#securityFor = isSecure ? (address) => withTls(address, authorities) : withoutTls;
         this.#addresses = new Addresses(urls.map((url) => url.trim().replace(/^\w+:\/\/|\/$/g, "")));
         this.#accessKey = accessKey;
         this.#binding = new Binding(this.#addresses.seeds);
@@ -177,7 +177,10 @@ export class Nodes {
 
     #client(address: string): grpc.Client {
         if (this.#isClosed && this.#holders.size === 0) throw new Error("the client is closed");
-        const client = this.#clients.get(address) ?? new grpc.Client(address, this.#credentials, OPTIONS);
+        const known = this.#clients.get(address);
+        if (known) return known;
+        const { credentials, options } = this.#securityFor(address);
+        const client = new grpc.Client(address, credentials, { ...OPTIONS, ...options });
         this.#clients.set(address, client);
         return client;
     }
