@@ -108,6 +108,9 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
             parts.retain(|part| !filled.contains(part));
             let secured = match refill::check_donors(node, owner.group, &parts).await {
                 Ok(()) => Ok(Vec::new()),
+                Err(NoPage { damage_ends, .. }) if damage_ends.is_empty() && owner.is_split() => {
+                    check_descendants(node, owner, space, holes).await.map(|()| Vec::new())
+                }
                 Err(NoPage { reason, damage_ends }) if damage_ends.is_empty() => Err(reason),
                 Err(_) => fill(node, owner, space, holes, backoff).await,
             };
@@ -122,6 +125,28 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
         }
     }
     *backoff = Backoff::default();
+    Ok(())
+}
+
+/// Checks that the descendants of a split partition can send its items, because on other nodes the items belong to those by now.
+///
+/// Waiting for the split to reach this node could last for good: the replica may need a snapshot, which a damaged store refuses.
+async fn check_descendants(
+    node: &Node,
+    parent: &Partition,
+    space: Space,
+    holes: &[Span],
+) -> Result<(), String> {
+    let catalog = node.catalog();
+    let has_its_items = |partition: &&Partition| {
+        partition.table == parent.table && partition.range.overlaps(parent.range) && !partition.is_split()
+    };
+    for descendant in catalog.partitions.values().filter(has_its_items) {
+        let parts = parts_in_space(descendant, space, holes);
+        if let Err(NoPage { reason, .. }) = refill::check_donors(node, descendant.group, &parts).await {
+            return Err(format!("its descendant {}: {reason}", descendant.group));
+        }
+    }
     Ok(())
 }
 
