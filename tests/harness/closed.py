@@ -44,7 +44,9 @@ def document(*statements):
 def signed(key, service, method, url, body=b"", headers=None):
     """Headers with a signature, made by botocore. Without a key, the headers as they are."""
     request = AWSRequest(method, url, headers or {}, body)
-    request.context["payload_signing_enabled"] = service != "watertable"
+    if key and service == "watertable":
+        # Without this header, botocore signs the body of every request that has no TLS.
+        request.headers["X-Amz-Content-SHA256"] = "UNSIGNED-PAYLOAD"
     if key:
         SigV4Auth(Credentials(*key.split(":")), service, "us-east-1").add_auth(request)
     return {name.lower(): value for name, value in request.headers.items()}
