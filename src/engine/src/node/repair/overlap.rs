@@ -128,9 +128,10 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
     Ok(())
 }
 
-/// Checks that the descendants of a split partition can send its items, because on other nodes the items belong to those by now.
+/// Checks that the descendants of a split partition can send the parent's items. On the other nodes, the parent has no items left.
 ///
-/// Waiting for the split to reach this node could last for good: the replica may need a snapshot, which a damaged store refuses.
+/// This node cannot wait for its own replica to apply the split. That replica may need a snapshot first, and a damaged store
+/// refuses snapshots.
 async fn check_descendants(
     node: &Node,
     parent: &Partition,
