@@ -90,6 +90,12 @@ pub(super) fn item_bounds(from: Bound<&[u8]>, to: Bound<&[u8]>) -> (Bound<Bytes>
     (from, to)
 }
 
+/// The range of stored keys that a range of item keys has. It never reaches beyond the items.
+pub(super) fn item_range(range: &KeyRange) -> KeyRange {
+    let end = range.to.as_deref().unwrap_or(&ABOVE_ITEM_KEYS);
+    KeyRange { from: item(&range.from), to: Some(item(end)) }
+}
+
 /// The stored key of a group's state.
 pub(super) fn state(group: GroupId) -> Bytes {
     of_group(STATE, group)

@@ -76,6 +76,7 @@ mod sectors;
 mod simulated;
 mod sled;
 mod space;
+mod stitched;
 mod store;
 mod successors;
 mod watch;

@@ -11,7 +11,8 @@
 //! old files are deleted once no hole is left.
 //!
 //! If the damage of all replicas overlaps, none can refill a hole. The copy is then *filled* before it is put in use, with the
-//! items that any replica can still read by their keys (`store::readable`).
+//! items that any replica can still read by their keys (`store::readable`). If some items have no good copy at all, the damaged files
+//! stay in use. The copy then serves the reads outside of its holes (`stitched`).
 
 use std::sync::Arc;
 
@@ -53,7 +54,11 @@ pub trait Repair {
     /// Ends the coming holes that lie outside of these ranges, because no replica here has their keys.
     fn close_coming_holes_outside(&self, owned: &[Span]);
 
-    /// Cancels a salvage, and deletes its files.
+    /// Lets a complete copy serve the reads outside of its coming holes, while the damaged files stay in use. Call it again after
+    /// closing holes. It does nothing if the store is too busy at the moment.
+    fn read_from_copy(&self);
+
+    /// Cancels a salvage if one is under way, and deletes its files. If a view still reads those files, a later call deletes them.
     fn cancel_salvage(&self);
 
     /// Whether files that a salvage has replaced may still be on the disk. Never blocks.

@@ -1,7 +1,7 @@
 //! Damages the files of real engines, and repairs them while they are in use.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     ops::{Bound, ControlFlow},
     path::{Path, PathBuf},
@@ -14,7 +14,7 @@ use watertable_core::{
     partition::{Batch, Span},
 };
 
-use crate::{Engine, Error, Items, Salvaged, contract::encryption, open};
+use crate::{Engine, Error, Items, ItemsView, Salvaged, contract::encryption, next_key, open};
 
 const GROUP: GroupId = GroupId(1);
 const COUNT: u32 = 3000;
@@ -217,6 +217,121 @@ fn a_key_that_is_written_where_no_replica_had_keys_is_readable_after_the_switch(
 
     assert_eq!(items.get(&new_key).unwrap(), Some(value(7)));
     assert_eq!(items.repair().holes(), [(hole.0, Some(owned_end))]);
+}
+
+fn read_range(view: &dyn ItemsView, (from, to): &Span, reverse: bool) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    let mut found = Vec::new();
+    let before = to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    view.range(Bound::Included(from), before, reverse, &mut |key, value| {
+        found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        ControlFlow::Continue(())
+    })?;
+    if reverse {
+        found.reverse();
+    }
+    Ok(found)
+}
+
+/// Makes a complete copy. Returns its only hole.
+fn copy_without_switch(items: &dyn Items) -> Span {
+    while items.repair().coming_holes().is_none() {
+        items.repair().salvage(&[GROUP]).unwrap();
+    }
+    let [hole] = &items.repair().coming_holes().unwrap()[..] else { panic!("there are several holes") };
+    hole.clone()
+}
+
+#[test]
+fn a_waiting_copy_serves_the_part_of_a_damaged_block_that_has_lost_nothing() {
+    for engine in [Engine::Fjall, Engine::Redb] {
+        let directory = tempfile::tempdir().unwrap();
+        let (items, mut model) = damaged(engine, directory.path());
+        let hole = copy_without_switch(&*items);
+        let lost = within(&model, &hole);
+        // No key was ever written between the first two lost items.
+        let unused: Span = (next_key(&lost[0].0), Some(lost[1].0.clone()));
+        let new_key = next_key(&unused.0);
+        commit(&*items, &mut model, vec![(new_key.clone(), Some(value(7))), (key(0), None)]);
+        assert!(read_range(&*items.view().unwrap(), &unused, false).is_err(), "{engine}");
+
+        items.repair().close_coming_holes(std::slice::from_ref(&unused));
+        items.repair().read_from_copy();
+        commit(&*items, &mut model, vec![(next_key(&new_key), Some(value(8))), (key(1), None)]);
+        for reverse in [false, true] {
+            for range in [&unused, &(Bytes::new(), Some(hole.0.clone()))] {
+                let found = read_range(&*items.view().unwrap(), range, reverse).unwrap();
+                assert_eq!(found, within(&model, range), "{engine}");
+            }
+            assert!(read_range(&*items.view().unwrap(), &hole, reverse).is_err(), "{engine}");
+        }
+        assert_eq!(items.get(&unused.0).unwrap(), None, "{engine}");
+        // A hole can begin just before its damage.
+        assert!(
+            items.get(&lost[lost.len() / 2].0).is_err(),
+            "{engine}: a lost item is not taken for deleted"
+        );
+    }
+}
+
+#[test]
+fn the_damaged_files_serve_the_surviving_items_in_the_holes_of_a_waiting_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let (items, _) = damaged_widely(directory.path());
+    let readable = readable_items(&*items);
+    let hole = copy_without_switch(&*items);
+    items.repair().read_from_copy();
+    assert!(!within(&readable, &hole).is_empty());
+    let view = items.view().unwrap();
+    for (key, value) in readable {
+        assert_eq!(items.get(&key).unwrap().as_ref(), Some(&value));
+        assert_eq!(view.get(&key).unwrap(), Some(value));
+    }
+}
+
+#[test]
+fn a_view_shows_a_commit_in_both_the_copy_and_the_damaged_files_or_in_neither() {
+    let directory = tempfile::tempdir().unwrap();
+    let (items, mut model) = damaged(Engine::Fjall, directory.path());
+    let in_hole = copy_without_switch(&*items).0;
+    let outside = key(0);
+    let mut write_both = |number| {
+        let writes = [&in_hole, &outside].map(|key| (key.clone(), Some(value(number))));
+        commit(&*items, &mut model, writes.into());
+    };
+    write_both(0);
+    items.repair().read_from_copy();
+    std::thread::scope(|scope| {
+        // The reader counts the new values that it sees, so the test cannot pass without the two threads taking turns.
+        let reader = scope.spawn(|| {
+            let mut seen = BTreeSet::new();
+            while seen.len() < 1000 {
+                let view = items.view().unwrap();
+                let value = view.get(&in_hole).unwrap();
+                assert!(value == view.get(&outside).unwrap());
+                seen.insert(value);
+            }
+        });
+        (1..).take_while(|_| !reader.is_finished()).for_each(&mut write_both);
+    });
+}
+
+#[test]
+fn the_files_of_a_cancelled_copy_stay_while_a_view_reads_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let (items, model) = damaged(Engine::Fjall, directory.path());
+    let before_hole = (Bytes::new(), Some(copy_without_switch(&*items).0));
+    items.flush().unwrap();
+    items.repair().read_from_copy();
+    let view = items.view().unwrap();
+
+    items.repair().cancel_salvage();
+    assert!(directory.path().join("fjall.1").exists());
+    assert!(items.repair().salvage(&[GROUP]).is_err(), "a new copy would get the same directory");
+    assert_eq!(read_range(&*view, &before_hole, false).unwrap(), within(&model, &before_hole));
+
+    drop(view);
+    items.repair().cancel_salvage();
+    assert!(!directory.path().join("fjall.1").exists());
 }
 
 #[test]

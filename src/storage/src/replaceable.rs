@@ -2,6 +2,9 @@
 //!
 //! While a *successor* is being filled, every write goes to both engines. Whoever fills an engine with values that were read
 //! earlier must not undo a newer write. So it first has the written keys *noted*, and then leaves those keys alone.
+//!
+//! A complete successor can serve reads before it replaces the engine (`stitched`). A view then needs both engines as of the same
+//! moment. So each write reaches both engines under one lock, which views take, too.
 
 use std::{
     collections::BTreeSet,
@@ -21,6 +24,8 @@ use super::{
     aside::aside,
     batch::{Bounds, Writes},
     disk::{Disk, DiskView, Layer, VisitSize},
+    holes::Holes,
+    stitched::StitchedView,
 };
 
 /// Noting ends once the noted keys have more bytes.
@@ -36,6 +41,17 @@ pub(super) struct Replaceable {
     gate: RwLock<Gate>,
     /// Whether the gate has a successor, for those who must not wait for the gate.
     has_successor: AtomicBool,
+    /// Present while the successor serves reads. Nothing waits for the disk under this lock. Locked after `gate`, and before `current`.
+    stitching: Mutex<Option<Stitching>>,
+    /// Whether `stitching` is present, so that an intact store never takes that lock.
+    is_stitched: AtomicBool,
+}
+
+/// A successor that serves the reads outside of its holes.
+struct Stitching {
+    successor: Arc<dyn Disk>,
+    /// Ranges of stored keys.
+    holes: Arc<Holes>,
 }
 
 #[derive(Default)]
@@ -72,6 +88,10 @@ impl Gate {
         noting.take_if(|noted| noted.bytes > NOTED_BYTES_MAX);
     }
 
+    fn is_successor_sound(&self) -> bool {
+        self.successor.as_ref().is_some_and(|successor| !successor.has_failed.load(Ordering::Acquire))
+    }
+
     /// Does the same to the successor as was done to the engine in use.
     fn mirror(&self, change: impl FnOnce(&dyn Disk) -> Result<(), Error>) {
         if let Some(successor) = &self.successor
@@ -92,7 +112,21 @@ impl Replaceable {
             current: RwLock::new(disk.into()),
             gate: RwLock::default(),
             has_successor: AtomicBool::new(false),
+            stitching: Mutex::default(),
+            is_stitched: AtomicBool::new(false),
         }
+    }
+
+    /// Locks the stitching, unless there is none.
+    fn stitching(&self) -> Option<MutexGuard<'_, Option<Stitching>>> {
+        let lock = || self.stitching.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_stitched.load(Ordering::Acquire).then(lock)
+    }
+
+    fn set_stitching(&self, stitching: Option<Stitching>) {
+        let mut slot = self.stitching.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_stitched.store(stitching.is_some(), Ordering::Release);
+        *slot = stitching;
     }
 
     /// The engine in use. Changes must go through the other methods.
@@ -109,14 +143,29 @@ impl Replaceable {
     pub(crate) fn write(&self, writes: Writes) -> Result<(), Error> {
         let gate = self.enter();
         gate.note(&writes);
+        // An empty write still lets each engine see how much has collected, and slow the caller down.
+        let writes = self.write_if_stitched(&gate, writes)?;
         gate.mirror(|successor| successor.write(writes.clone()));
         self.current().write(writes)
+    }
+
+    /// If the successor serves reads, stores the writes so that no view sees them in only one engine. Returns the writes that are
+    /// still to be stored.
+    fn write_if_stitched(&self, gate: &Gate, writes: Writes) -> Result<Writes, Error> {
+        let Some(mut stitching) = self.stitching() else { return Ok(writes) };
+        gate.mirror(|successor| successor.write_at_once(writes.clone()));
+        if !gate.is_successor_sound() {
+            *stitching = None;
+        }
+        self.current().write_at_once(writes)?;
+        Ok(Writes::new())
     }
 
     /// See [`Disk::write_at_once`].
     pub(crate) fn write_at_once(&self, writes: Writes) -> Result<(), Error> {
         let gate = self.enter();
         gate.note(&writes);
+        let writes = self.write_if_stitched(&gate, writes)?;
         gate.mirror(|successor| successor.write_at_once(writes.clone()));
         self.current().write_at_once(writes)
     }
@@ -139,10 +188,25 @@ impl Replaceable {
         if gate.successor.is_some() { Ok(false) } else { self.current().drop_range(bounds) }
     }
 
-    /// See [`Disk::view`].
+    /// A view of the engine in use alone. See [`Disk::view`].
     pub(crate) fn view(&self) -> Box<dyn DiskView> {
-        let disk = self.current();
-        Box::new(EngineView { view: disk.view(), _disk: disk })
+        EngineView::of(self.current())
+    }
+
+    /// A view for readers of items. It includes the successor, if that serves reads.
+    pub(crate) fn stitched_view(&self) -> Box<dyn DiskView> {
+        let locked = self.stitching();
+        let Some(Some(stitching)) = locked.as_deref() else { return self.view() };
+        let copy = EngineView::of(stitching.successor.clone());
+        Box::new(StitchedView { copy, damaged: self.view(), holes: stitching.holes.clone() })
+    }
+
+    /// The engine that serves the reads of a stored key.
+    pub(crate) fn engine_for(&self, key: &[u8]) -> Arc<dyn Disk> {
+        match self.stitching().as_deref() {
+            Some(Some(stitching)) if !stitching.holes.contains(key) => stitching.successor.clone(),
+            _ => self.current(),
+        }
     }
 
     /// Pauses all writes until the result is dropped. `None`: writes or flushes were under way all the time. To wait in line for
@@ -172,13 +236,23 @@ pub(super) struct Paused<'a> {
 impl Paused<'_> {
     /// Sets the successor, or removes it.
     pub(crate) fn set_successor(&mut self, disk: Option<Arc<dyn Disk>>) {
+        self.engines.set_stitching(None);
         self.engines.has_successor.store(disk.is_some(), Ordering::Release);
         self.gate.successor = disk.map(|disk| Successor { disk, has_failed: AtomicBool::new(false) });
     }
 
     /// Whether the successor has got every write and every flush.
     pub(crate) fn is_successor_sound(&self) -> bool {
-        self.gate.successor.as_ref().is_some_and(|successor| !successor.has_failed.load(Ordering::Acquire))
+        self.gate.is_successor_sound()
+    }
+
+    /// Lets the successor serve the reads outside of some ranges of stored keys. It must have all items there. A successor that
+    /// has missed a write serves nothing.
+    pub(crate) fn stitch(&mut self, holes: Holes) {
+        let sound = self.gate.successor.as_ref().filter(|_| self.is_successor_sound());
+        let stitching =
+            sound.map(|successor| Stitching { successor: successor.disk.clone(), holes: holes.into() });
+        self.engines.set_stitching(stitching);
     }
 
     /// Begins to note the keys within some bounds that are written. Forgets what was noted before.
@@ -202,6 +276,7 @@ impl Paused<'_> {
     /// Puts the successor in use. Returns the engine that it replaces.
     pub(crate) fn replace(&mut self) -> Arc<dyn Disk> {
         let successor = self.gate.successor.take().expect("only a successor replaces the engine");
+        self.engines.set_stitching(None);
         let mut current = self.engines.current.write().unwrap_or_else(PoisonError::into_inner);
         let replaced = std::mem::replace(&mut *current, successor.disk);
         self.engines.has_successor.store(false, Ordering::Release);
@@ -213,6 +288,12 @@ impl Paused<'_> {
 struct EngineView {
     view: Box<dyn DiskView>,
     _disk: Arc<dyn Disk>,
+}
+
+impl EngineView {
+    fn of(disk: Arc<dyn Disk>) -> Box<dyn DiskView> {
+        Box::new(Self { view: disk.view(), _disk: disk })
+    }
 }
 
 impl DiskView for EngineView {

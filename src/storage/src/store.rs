@@ -68,6 +68,8 @@ pub(super) struct Store {
     /// The engines that salvages have replaced, while views still read them.
     replaced: Mutex<Vec<Arc<dyn Disk>>>,
     has_replaced_files: AtomicBool,
+    /// The successor of a cancelled salvage, until its files are deleted.
+    cancelled: Mutex<Option<Arc<dyn Disk>>>,
     /// The version of the holes when the last refill began.
     refilled_version: AtomicU64,
     /// The number of marks when the last refill began.
@@ -104,6 +106,7 @@ impl Store {
             salvage: Mutex::default(),
             replaced: Mutex::default(),
             has_replaced_files: AtomicBool::new(false),
+            cancelled: Mutex::default(),
             refilled_version: AtomicU64::default(),
             refilled_marks: AtomicU64::default(),
             stuck: Mutex::default(),
@@ -192,7 +195,8 @@ impl Store {
 
     /// The caller must hold the lock on the hidden ranges.
     fn view_with(&self, hidden: &Hidden) -> StoreView {
-        StoreView { disk: self.disk.view(), damage: self.damage.of_present_files(), hidden: hidden.clone() }
+        let disk = self.disk.stitched_view();
+        StoreView { disk, damage: self.damage.of_present_files(), hidden: hidden.clone() }
     }
 
     /// Hides the ranges of a group, and deletes the group's state at the same moment.
@@ -323,7 +327,8 @@ impl View for Store {
         if hidden.holes().contains(key) {
             return Err(in_hole());
         }
-        self.damage.over_read(Some(key), self.disk.current().get(&keys::item(key)))
+        let stored_key = keys::item(key);
+        self.damage.over_read(Some(key), self.disk.engine_for(&stored_key).get(&stored_key))
     }
 
     fn range(

@@ -20,6 +20,7 @@ use crate::{
     hidden::KeyRange,
     holes::{Holes, next_key},
     keys,
+    successors::Successors,
     watch::Watch,
 };
 
@@ -43,6 +44,31 @@ impl Store {
             hidden.set_holes(holes);
         }
         Ok(())
+    }
+
+    /// Closes the successor of a cancelled salvage, and deletes its files. Returns `false` if a view still reads those files.
+    fn discard_cancelled(&self) -> bool {
+        let mut cancelled = self.cancelled.lock().unwrap_or_else(PoisonError::into_inner);
+        if cancelled.as_ref().is_some_and(|engine| Arc::strong_count(engine) > 1) {
+            return false;
+        }
+        *cancelled = None;
+        if let Some(Err(error)) = self.successors.as_ref().map(|successors| successors.discard()) {
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "unfinished files of the item store stay for now"
+            );
+        }
+        true
+    }
+
+    /// The files of a new successor get the same names as those of a cancelled one, so that one must be closed first.
+    fn begin_salvage(&self, successors: &dyn Successors) -> Result<Salvage, Error> {
+        if !self.discard_cancelled() {
+            let source = std::io::Error::other("a cancelled copy is still being read");
+            return Err(Error::Io { doing: "create new files", source });
+        }
+        Salvage::begin(successors)
     }
 
     /// Completes the imports and removals that damage had kept from ending when the store was opened.
@@ -82,7 +108,7 @@ impl Repair for Store {
         let mut slot = self.running_salvage();
         let stepped = match &mut *slot {
             Some(salvage) => salvage.step(self, successors, groups),
-            None => Salvage::begin(successors).map(|salvage| {
+            None => self.begin_salvage(successors).map(|salvage| {
                 *slot = Some(salvage);
                 Salvaged::Partly(0)
             }),
@@ -139,17 +165,20 @@ impl Repair for Store {
         }
     }
 
+    fn read_from_copy(&self) {
+        if let Some(salvage) = self.running_salvage().as_mut() {
+            salvage.serve_reads(self);
+        }
+    }
+
     fn cancel_salvage(&self) {
         let salvage = self.running_salvage().take();
-        self.disk.pause_at_last().set_successor(None);
-        // The successor's threads end here, and not while writes are paused.
-        drop(salvage);
-        if let Some(Err(error)) = self.successors.as_ref().map(|successors| successors.discard()) {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "unfinished files of the item store stay for now"
-            );
+        if let Some(salvage) = salvage {
+            self.disk.pause_at_last().set_successor(None);
+            *self.cancelled.lock().unwrap_or_else(PoisonError::into_inner) = Some(salvage.into_successor());
         }
+        // The successor's threads end here, and not while writes are paused.
+        self.discard_cancelled();
     }
 
     fn has_replaced_files(&self) -> bool {

@@ -38,6 +38,8 @@ pub(super) struct Salvage {
     successor: Arc<dyn Disk>,
     stage: Stage,
     holes: Vec<KeyRange>,
+    /// The holes as of the last time that the successor was given reads. `None`: it serves no reads.
+    stitched_holes: Option<Vec<KeyRange>>,
     unflushed_bytes: usize,
 }
 
@@ -54,7 +56,13 @@ enum Stage {
 impl Salvage {
     pub(super) fn begin(successors: &dyn Successors) -> Result<Self, Error> {
         let successor = successors.create()?.into();
-        Ok(Self { successor, stage: Stage::Created, holes: Vec::new(), unflushed_bytes: 0 })
+        Ok(Self {
+            successor,
+            stage: Stage::Created,
+            holes: Vec::new(),
+            stitched_holes: None,
+            unflushed_bytes: 0,
+        })
     }
 
     /// `None`: not everything is copied yet.
@@ -65,6 +73,24 @@ impl Salvage {
     /// The engine that gets the copy.
     pub(super) fn successor(&self) -> &dyn Disk {
         &*self.successor
+    }
+
+    /// Ends the salvage, and returns the engine that has got the copy.
+    pub(super) fn into_successor(self) -> Arc<dyn Disk> {
+        self.successor
+    }
+
+    /// See [`Repair::read_from_copy`](crate::Repair::read_from_copy).
+    pub(super) fn serve_reads(&mut self, store: &Store) {
+        if self.final_holes().is_none() || self.stitched_holes.as_ref() == Some(&self.holes) {
+            return;
+        }
+        let Some(mut paused) = store.disk.pause() else { return };
+        let stored_ranges: Vec<KeyRange> = self.holes.iter().map(keys::item_range).collect();
+        paused.stitch(Holes::default().with(&stored_ranges));
+        self.stitched_holes = Some(self.holes.clone());
+        // Some of those reads would succeed now. The others will fail again.
+        store.damage.failed_keys().clear();
     }
 
     /// Ends holes whose items the successor has got from other replicas.
