@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    ClusterView, Finding, NodeReport, Severity,
-    findings::{finding, node_name},
+    ClusterView, Finding, NodeReport, RepairReport, Severity,
+    findings::{finding, node_name, table_names},
 };
 use crate::{
     catalog::Catalog,
@@ -16,31 +16,37 @@ use crate::{
 const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3600 * 1000;
 
 const REPAIR_ADVICE: &str = "The node repairs that from the other replicas. Check its disk.";
-const NO_REPAIR_ADVICE: &str = "Start the other nodes, if there are any. Otherwise check the disk, and move to a new node: \
-                                restore the damaged tables from a backup, and export the others. Export before you restart \
-                                this node, because a damaged store may not open again.";
+const LONE_REPAIR_ADVICE: &str =
+    "The node is alone, so it can repair only damage outside of the log's entries. Check its disk.";
+const NO_REPAIR_ADVICE: &str = "Start the other nodes, if there are any. Otherwise check the disk, and see \"Damaged items that no other \
+                                replica has\" in docs/recovery.md. Export the other tables before you restart this node, because a \
+                                damaged store may not open again.";
 
 pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, report) in &view.reports {
         let name = node_name(catalog, *node);
-        findings.extend(of_items(&name, report));
-        findings.extend(of_log(&name, report));
+        let tables_of = |groups: &BTreeSet<GroupId>| table_names(catalog, view, groups.iter().copied());
+        findings.extend(of_items(&name, report, tables_of(&report.repair.lacking_items)));
+        let is_alone = catalog.nodes.len() == 1;
+        findings.extend(of_log(&name, report, tables_of(&report.repair.lacking_entries), is_alone));
         findings.extend(
             report.certificate_expires_ms.and_then(|at_ms| of_certificate(&name, at_ms, view.now_ms)),
         );
     }
+    findings.extend(of_hidden_calls(catalog, view));
     findings.extend(of_followers(catalog, view));
     findings.extend(of_lost_ends(view));
     findings
 }
 
-fn of_items(name: &str, report: &NodeReport) -> Option<Finding> {
+/// `tables`: those whose items the repair has not found.
+fn of_items(name: &str, report: &NodeReport, tables: Option<String>) -> Option<Finding> {
     if !report.is_damaged {
         return None;
     }
+    let mut text = format!("The item store of {name} is damaged: some items may be unreadable.");
     if report.repair.missing_bytes > 0 {
-        let text = format!("The item store of {name} is damaged: some items may be unreadable.");
         let missing_mib = report.repair.missing_bytes.div_ceil(1024 * 1024);
         let advice = format!(
             "Its repair needs {missing_mib} MiB more of free disk space, and then begins by itself. Start the other nodes, if any are down."
@@ -54,34 +60,59 @@ fn of_items(name: &str, report: &NodeReport) -> Option<Finding> {
             REPAIR_ADVICE,
         ));
     }
-    let text = format!("The item store of {name} is damaged: some items may be unreadable.");
+    if let Some(tables) = tables {
+        text += &format!(" The repair has found no good copy of some items of {tables}.");
+    }
     Some(finding(Severity::Critical, text, NO_REPAIR_ADVICE))
 }
 
-fn of_log(name: &str, report: &NodeReport) -> Option<Finding> {
+/// `tables`: those with unreadable entries. `is_alone`: the cluster has no other node.
+fn of_log(name: &str, report: &NodeReport, tables: Option<String>, is_alone: bool) -> Option<Finding> {
     if !report.repair.is_log_damaged {
         return None;
     }
+    let affected =
+        tables.map(|tables| format!(" The unreadable entries are of {tables}.")).unwrap_or_default();
     if !report.repair.is_log_repair_stuck {
-        return Some(finding(Severity::Warning, format!("The log of {name} is damaged."), REPAIR_ADVICE));
+        let advice = if is_alone { LONE_REPAIR_ADVICE } else { REPAIR_ADVICE };
+        return Some(finding(Severity::Warning, format!("The log of {name} is damaged.{affected}"), advice));
     }
     let text = format!(
-        "The log of {name} is damaged, and could not be repaired so far: some records may be unreadable."
+        "The log of {name} is damaged, and could not be repaired so far: some records may be unreadable.{affected}"
     );
     let advice = "Start the other nodes, if there are any. The node's log says what is missing. See \"Corruption\" in docs/recovery.md.";
     Some(finding(Severity::Critical, text, advice))
 }
 
+/// The groups for which every running replica has some trouble. `troubled`: the groups that have the trouble on one node.
+fn troubled_everywhere(
+    view: &ClusterView,
+    troubled: fn(&RepairReport) -> &BTreeSet<GroupId>,
+) -> BTreeSet<GroupId> {
+    let reports = || view.reports.values();
+    let is_troubled_everywhere = |group: &GroupId| {
+        let mut holders = reports().filter(|report| report.replicas.contains_key(group));
+        holders.all(|report| troubled(&report.repair).contains(group))
+    };
+    let troubled_somewhere = reports().flat_map(|report| troubled(&report.repair)).copied();
+    troubled_somewhere.filter(is_troubled_everywhere).collect()
+}
+
+/// Partitions in which no running replica could recognize the retry of a recent write.
+fn of_hidden_calls(catalog: &Catalog, view: &ClusterView) -> Option<Finding> {
+    let groups = troubled_everywhere(view, |repair| &repair.hidden_calls);
+    let tables = table_names(catalog, view, groups)?;
+    let text = format!(
+        "Writes to {tables} are refused, because every running replica has a recent entry of its log damaged. \
+         A retried write could be executed twice."
+    );
+    let advice = "Start the other nodes, if any are down. Otherwise writes resume by themselves, about 3 minutes after the damaged write.";
+    Some(finding(Severity::Critical, text, advice))
+}
+
 /// Groups in which every running replica has lost the end of its log, so that none of them can be elected.
 fn of_lost_ends(view: &ClusterView) -> Option<Finding> {
-    let reports = || view.reports.values();
-    let is_lost_everywhere = |group: &&GroupId| {
-        let mut holders = reports().filter(|report| report.replicas.contains_key(group));
-        holders.all(|report| report.repair.lost_ends.contains(group))
-    };
-    let lost_somewhere = reports().flat_map(|report| &report.repair.lost_ends);
-    let lost_everywhere: BTreeSet<&GroupId> = lost_somewhere.filter(is_lost_everywhere).collect();
-    let count = lost_everywhere.len();
+    let count = troubled_everywhere(view, |repair| &repair.lost_ends).len();
     let text = format!(
         "In {count} of the Raft groups, every running replica has lost the last write to its log: no leader can be elected there."
     );
@@ -152,7 +183,7 @@ mod tests {
     fn a_repair_without_room_says_how_much_space_it_needs() {
         let mut report = NodeReport { is_damaged: true, ..NodeReport::default() };
         report.repair.missing_bytes = 3 * 1024 * 1024 - 1;
-        let finding = of_items("node 1", &report).unwrap();
+        let finding = of_items("node 1", &report, None).unwrap();
         assert!(finding.advice.contains("needs 3 MiB more"), "{finding:?}");
     }
 

@@ -445,30 +445,38 @@ impl Describer<'_> {
         if groups.len() == self.partitions.len() { None } else { self.some_tables(groups) }
     }
 
-    /// The names of these partitions' tables, each with the number of partitions unless it is all of them. `None`: no
-    /// table.
+    /// See [`table_names`].
     fn some_tables(&self, groups: &[&GroupHealth]) -> Option<String> {
-        let mut counts: BTreeMap<TableId, usize> = BTreeMap::new();
-        for group in groups {
-            if let Some(partition) = self.catalog.partitions.get(&group.group) {
-                *counts.entry(partition.table).or_default() += 1;
-            }
-        }
-        // Partitions that were split count, too: they keep records.
-        let mut totals: BTreeMap<TableId, usize> = BTreeMap::new();
-        for partition in self.catalog.partitions.values().filter(|it| counts.contains_key(&it.table)) {
-            *totals.entry(partition.table).or_default() += 1;
-        }
-        let name = |(id, count): (TableId, usize)| {
-            let table = self.catalog.tables.get(&id)?;
-            let all = totals.get(&id).copied().unwrap_or(count);
-            let part = if count == all { String::new() } else { format!(" ({count} of {all} partitions)") };
-            Some(format!("{}{part}", table.label(self.view.hides_names)))
-        };
-        let names: Vec<String> = counts.into_iter().filter_map(name).collect();
-        let noun = if names.len() == 1 { "table" } else { "tables" };
-        (!names.is_empty()).then(|| format!("{noun} {}", listed(names)))
+        table_names(self.catalog, self.view, groups.iter().map(|health| health.group))
     }
+}
+
+/// The names of these partitions' tables, each with the number of partitions unless it is all of them. `None`: no table.
+pub(super) fn table_names(
+    catalog: &Catalog,
+    view: &ClusterView,
+    groups: impl IntoIterator<Item = GroupId>,
+) -> Option<String> {
+    let mut counts: BTreeMap<TableId, usize> = BTreeMap::new();
+    for group in groups {
+        if let Some(partition) = catalog.partitions.get(&group) {
+            *counts.entry(partition.table).or_default() += 1;
+        }
+    }
+    // Partitions that were split count, too: they keep records.
+    let mut totals: BTreeMap<TableId, usize> = BTreeMap::new();
+    for partition in catalog.partitions.values().filter(|it| counts.contains_key(&it.table)) {
+        *totals.entry(partition.table).or_default() += 1;
+    }
+    let name = |(id, count): (TableId, usize)| {
+        let table = catalog.tables.get(&id)?;
+        let all = totals.get(&id).copied().unwrap_or(count);
+        let part = if count == all { String::new() } else { format!(" ({count} of {all} partitions)") };
+        Some(format!("{}{part}", table.label(view.hides_names)))
+    };
+    let names: Vec<String> = counts.into_iter().filter_map(name).collect();
+    let noun = if names.len() == 1 { "table" } else { "tables" };
+    (!names.is_empty()).then(|| format!("{noun} {}", listed(names)))
 }
 
 /// A node's id and address.

@@ -60,6 +60,15 @@ pub struct RepairReport {
     /// How much more free disk space the repair of its item store needs before it can begin.
     #[serde(default)]
     pub missing_bytes: u64,
+    /// The partitions of which the repair of its item store has not found all items so far.
+    #[serde(default)]
+    pub lacking_items: BTreeSet<GroupId>,
+    /// The groups of which its log has unreadable entries.
+    #[serde(default)]
+    pub lacking_entries: BTreeSet<GroupId>,
+    /// The partitions whose replicas here execute no new write, because damage of the log hides their recent writes.
+    #[serde(default)]
+    pub hidden_calls: BTreeSet<GroupId>,
     /// The groups whose logs here have lost their last write, and have not got it again.
     #[serde(default)]
     pub lost_ends: BTreeSet<GroupId>,

@@ -8,6 +8,7 @@
 //!        └─► the repair begins
 //!              items: new files without the damage (`items`), then the missing items from other replicas (`refill`,
 //!                     or `overlap` if those are damaged in the same range)
+//!                     If some items have no good copy, the new files serve the other partitions meanwhile.
 //!              log:   the missing entries from other replicas (`entries`)
 //! ```
 //!
@@ -61,6 +62,8 @@ struct State {
     log_failures: u32,
     /// How much free space the last attempt to copy the item store has lacked.
     missing_bytes: u64,
+    /// The partitions for which the last attempt has not found all items.
+    lacking_items: BTreeSet<GroupId>,
     stuck_followers: BTreeSet<(GroupId, NodeId)>,
 }
 
@@ -76,8 +79,13 @@ pub(super) fn report(node: &Node) -> RepairReport {
     let has_others = node.catalog().nodes.len() > 1;
     let lost_groups = node.log().lost_votes().into_iter().map(|(group, _)| group);
     let lost_ends = lost_groups.filter(|group| node.log().lost_end(*group).is_some()).collect();
+    let with_hidden_calls = node.replicas_where(|replica| replica.calls.are_some_hidden());
+    let lacking_entries = node.log().damaged_groups();
     let state = node.shared.repairs.state();
     RepairReport {
+        lacking_items: state.lacking_items.clone(),
+        lacking_entries,
+        hidden_calls: with_hidden_calls.iter().map(|replica| replica.group.id()).collect(),
         missing_bytes: state.missing_bytes,
         lost_ends,
         is_repairing_items: has_others && state.item_failures < FAILURES_MAX,
@@ -91,6 +99,10 @@ pub(super) fn report(node: &Node) -> RepairReport {
 pub(crate) fn is_repair_stuck(node: &Node) -> bool {
     let state = node.shared.repairs.state();
     state.item_failures.max(state.log_failures) >= FAILURES_MAX
+}
+
+fn is_item_repair_stuck(node: &Node) -> bool {
+    node.shared.repairs.state().item_failures >= FAILURES_MAX
 }
 
 /// Starts the tasks that look for damage and repair it.

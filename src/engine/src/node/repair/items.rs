@@ -7,7 +7,7 @@ use watertable_core::{model::format, partition::Span};
 use watertable_storage::{self as storage, Repair, Salvaged};
 
 use super::{
-    FAILURES_MAX, RETRY_PAUSE,
+    FAILURES_MAX, RETRY_PAUSE, is_item_repair_stuck,
     overlap::{self, Backoff},
     quarantine, refill,
 };
@@ -28,8 +28,6 @@ const ONLY_REPLICA: &str = "it has the only replica of some partitions, and a co
 struct Attempts {
     /// How many have failed in a row, and when the last did.
     failed: Option<(u32, Instant)>,
-    /// Whether a copy was discarded because of its holes. Another copy would have the same holes.
-    has_met_holes: bool,
 }
 
 /// Repairs the store until the node stops.
@@ -43,6 +41,7 @@ pub(super) async fn run(node: Node) {
         repairs.items_due.notified().await;
         let Err(reason) = repair(&node, &mut attempts, &mut backoff).await else {
             repairs.state().item_failures = 0;
+            repairs.state().lacking_items.clear();
             continue;
         };
         let failures = repairs.state().item_failures;
@@ -61,8 +60,11 @@ async fn repair(node: &Node, attempts: &mut Attempts, backoff: &mut Backoff) -> 
         if coming_holes(node).await?.is_none() {
             try_to_copy(node, attempts).await?;
         }
-        cancel_if_holes_would_stay(node, attempts).await?;
-        switch_to_new_files(node, backoff).await?;
+        if let Err(reason) = prepare_switch(node, backoff).await {
+            keep_waiting_copy(node, attempts).await?;
+            return Err(reason);
+        }
+        switch_to_new_files(node).await?;
     }
     refill::refill_all(node).await?;
     if was_damaged && !node.items().is_damaged() {
@@ -76,11 +78,13 @@ async fn repair(node: &Node, attempts: &mut Attempts, backoff: &mut Backoff) -> 
 async fn try_to_copy(node: &Node, attempts: &mut Attempts) -> Result<(), String> {
     let is_resting =
         attempts.failed.is_some_and(|(count, at)| count >= SALVAGES_MAX && at.elapsed() < SALVAGE_PAUSE);
-    let obstacle = obstacle_to_salvage(node, attempts).or(is_resting.then_some("copying it has failed"));
+    let obstacle = obstacle_to_salvage(node).or(is_resting.then_some("copying it has failed"));
     let lacks_room = obstacle == Some(NO_ROOM);
     let missing_bytes = if lacks_room { missing_bytes(node) } else { 0 };
     node.shared.repairs.state().missing_bytes = missing_bytes;
     if let Some(obstacle) = obstacle {
+        // The files of an earlier copy may be left, if a reader still used them when the copy was cancelled.
+        cancel(node).await?;
         quarantine::stop_if_safe(node).await;
         return Err(format!("the store cannot be repaired in place, because {obstacle}"));
     }
@@ -90,28 +94,14 @@ async fn try_to_copy(node: &Node, attempts: &mut Attempts) -> Result<(), String>
     copied
 }
 
-/// A hole is wider than the damage. So a node whose holes nobody could refill uses its copy only if that has no hole. Such a copy is
-/// worth making: damage outside of the items can keep the store from opening at the next start.
-async fn cancel_if_holes_would_stay(node: &Node, attempts: &mut Attempts) -> Result<(), String> {
-    let has_holes = coming_holes(node).await?.is_some_and(|holes| !holes.is_empty());
-    if !has_holes || !has_only_replica(node) {
-        return Ok(());
-    }
-    attempts.has_met_holes = true;
-    cancel(node).await?;
-    Err(format!("the store cannot be repaired in place, because {ONLY_REPLICA}"))
-}
-
 fn has_only_replica(node: &Node) -> bool {
     let catalog = node.catalog();
     catalog.nodes.len() == 1
         || catalog.partitions.values().any(|partition| partition.holders() == [node.id()])
 }
 
-fn obstacle_to_salvage(node: &Node, attempts: &Attempts) -> Option<&'static str> {
-    if attempts.has_met_holes && has_only_replica(node) {
-        Some(ONLY_REPLICA)
-    } else if node.catalog().format < format::REPAIRS {
+fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
+    if node.catalog().format < format::REPAIRS {
         Some("some nodes run an older version")
     } else if !node.items().repair().can_salvage() {
         Some("its engine cannot do that")
@@ -151,16 +141,41 @@ async fn copy(node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts the copy in use, once its holes are filled, or other replicas can refill them.
+/// Has the copy's holes filled, or checks that other replicas can refill them. Errors: why the copy must not be put in use yet.
 ///
 /// A hole is wider than its damage: it also has the items that other files of the engine keep between the same keys. The damaged
 /// files can still serve those by their keys. So they stay in use for as long as they take writes.
-async fn switch_to_new_files(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
+async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
     cancel_if_packed(node).await?;
     let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
-    if !is_starved(node) {
-        overlap::secure_holes(node, &holes, backoff).await?;
+    if has_only_replica(node) {
+        // Nobody could refill a hole of an only replica, so the damaged files stay even if they are starved.
+        let secured = overlap::secure_holes(node, &holes, backoff).await;
+        let explain =
+            |reason| format!("the store cannot be repaired in place, because {ONLY_REPLICA}: {reason}");
+        return secured.map_err(explain);
     }
+    if is_starved(node) {
+        return Ok(());
+    }
+    overlap::secure_holes(node, &holes, backoff).await
+}
+
+/// A copy that cannot be put in use still serves the partitions that have lost nothing, unless the node needs its disk space.
+async fn keep_waiting_copy(node: &Node, attempts: &mut Attempts) -> Result<(), String> {
+    if is_item_repair_stuck(node) && node.log().is_full() {
+        // The next copy would fill the disk again, so it comes only after the long pause.
+        attempts.failed = Some((SALVAGES_MAX, Instant::now()));
+        return cancel(node).await;
+    }
+    let serve = |store: &dyn Repair| {
+        store.read_from_copy();
+        Ok(())
+    };
+    on_store(node, serve).await
+}
+
+async fn switch_to_new_files(node: &Node) -> Result<(), String> {
     while step(node).await? != Salvaged::Wholly {
         // A flush was under way. Each try holds up reads for a moment.
         tokio::time::sleep(SWITCH_PAUSE).await;

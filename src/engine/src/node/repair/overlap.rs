@@ -7,9 +7,13 @@
 //! An item that no replica can read would be missing without notice. So the copy is accepted only on evidence:
 //!
 //! - A partition counts its items, its locks and the entries of its local and vector indexes. The copy must have exactly so many (`counts`).
-//! - The other spaces have no count. There, every replica must have sent what it can read.
+//! - The other spaces have no count. There, every replica must have sent what it can read. That is no evidence if there is only
+//!   one replica, so such a replica's holes stay in those spaces.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -75,7 +79,7 @@ impl GetReadableItems {
 
 /// Spaces out the attempts after a copy was incomplete, because each attempt reads a whole partition.
 #[derive(Default)]
-pub(super) struct Backoff(Option<Pause>);
+pub(super) struct Backoff(BTreeMap<(GroupId, Space), Pause>);
 
 struct Pause {
     since: Instant,
@@ -85,46 +89,91 @@ struct Pause {
 
 impl Backoff {
     /// Errors: the reason of a pause that still lasts.
-    fn check(&self) -> Result<(), String> {
-        let lasting = self.0.as_ref().filter(|pause| pause.since.elapsed() < pause.length);
+    fn check(&self, group: GroupId, space: Space) -> Result<(), String> {
+        let lasting = self.0.get(&(group, space)).filter(|pause| pause.since.elapsed() < pause.length);
         lasting.map_or(Ok(()), |pause| Err(pause.reason.clone()))
     }
 
-    fn on_incomplete(&mut self, reason: &str) {
-        let length = self.0.as_ref().map_or(RETRY_PAUSE, |pause| PAUSE_MAX.min(pause.length * 2));
-        self.0 = Some(Pause { since: Instant::now(), length, reason: reason.to_owned() });
+    fn on_incomplete(&mut self, group: GroupId, space: Space, reason: &str) {
+        let previous = self.0.get(&(group, space));
+        let length = previous.map_or(RETRY_PAUSE, |pause| PAUSE_MAX.min(pause.length * 2));
+        self.0.insert((group, space), Pause { since: Instant::now(), length, reason: reason.to_owned() });
     }
 }
 
+/// Why the holes in one space of a partition are neither filled, nor known to be refillable.
+enum Failure {
+    /// No other replica has answered with items. The partition's other spaces would fare the same.
+    NoDonor(String),
+    /// The items of all replicas together are not proved complete.
+    Incomplete(String),
+}
+
 /// Makes sure that each coming hole of the store's copy can be refilled, or else is filled now. Errors: why one is neither.
+///
+/// A partition that lacks items does not end the attempt. The holes of the other partitions are still closed, so that the copy can
+/// serve their reads.
 pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Backoff) -> Result<(), String> {
     let mut owners = refill::owners(node).await.map_err(|error| error.to_string())?;
     close_unowned_holes(node, &owners).await?;
     owners.retain(|owner| !parts_in(owner, holes).is_empty());
     let mut filled = Vec::new();
+    let mut lacking = BTreeSet::new();
+    let mut first_reason = None;
     for owner in &owners {
         for space in Space::all() {
-            let mut parts = parts_in_space(owner, space, holes);
-            parts.retain(|part| !filled.contains(part));
-            let secured = match refill::check_donors(node, owner.group, &parts).await {
-                Ok(()) => Ok(Vec::new()),
-                Err(NoPage { damage_ends, .. }) if damage_ends.is_empty() && owner.is_split() => {
-                    check_descendants(node, owner, space, holes).await.map(|()| Vec::new())
-                }
-                Err(NoPage { reason, damage_ends }) if damage_ends.is_empty() => Err(reason),
-                Err(_) => fill(node, owner, space, holes, backoff).await,
+            let Err(failure) = secure_space(node, owner, space, holes, &mut filled, backoff).await else {
+                continue;
             };
-            match secured {
-                Ok(parts) => filled.extend(parts),
-                Err(reason) => {
-                    // All of them, or else each resting partition would fail an attempt of its own.
-                    wake_everywhere(node, owners.iter().map(|owner| owner.group).collect());
-                    return Err(format!("partition {}: {reason}", owner.group));
-                }
+            let (Failure::NoDonor(reason) | Failure::Incomplete(reason)) = &failure;
+            if first_reason.is_none() {
+                first_reason = Some(format!("partition {}: {reason}", owner.group));
+                // All of them, or else each resting partition would fail an attempt of its own.
+                wake_everywhere(node, owners.iter().map(|owner| owner.group).collect());
+            }
+            if is_counted(space) {
+                lacking.insert(owner.group);
+            }
+            if let Failure::NoDonor(_) = failure {
+                break;
             }
         }
     }
-    *backoff = Backoff::default();
+    backoff.0.retain(|(group, _), _| lacking.contains(group));
+    node.shared.repairs.state().lacking_items = lacking;
+    first_reason.map_or(Ok(()), Err)
+}
+
+/// Secures the holes in one space of a partition. `filled`: the holes that this attempt has filled so far.
+async fn secure_space(
+    node: &Node,
+    owner: &Partition,
+    space: Space,
+    holes: &[Span],
+    filled: &mut Vec<Span>,
+    backoff: &mut Backoff,
+) -> Result<(), Failure> {
+    let mut parts = parts_in_space(owner, space, holes);
+    parts.retain(|part| !filled.contains(part));
+    if parts.is_empty() {
+        return Ok(());
+    }
+    if owner.holders() != [node.id()] {
+        let Err(NoPage { reason, damage_ends }) = refill::check_donors(node, owner.group, &parts).await
+        else {
+            return Ok(());
+        };
+        let are_donors_damaged = !damage_ends.is_empty();
+        if !are_donors_damaged && owner.is_split() {
+            return check_descendants(node, owner, space, holes).await.map_err(Failure::NoDonor);
+        }
+        if !are_donors_damaged {
+            return Err(Failure::NoDonor(reason));
+        }
+    } else if !is_counted(space) {
+        return Err(Failure::Incomplete(format!("no count can prove that its space {space:?} is complete")));
+    }
+    filled.extend(fill(node, owner, space, holes, backoff).await.map_err(Failure::Incomplete)?);
     Ok(())
 }
 
@@ -176,7 +225,7 @@ async fn fill(
     holes: &[Span],
     backoff: &mut Backoff,
 ) -> Result<Vec<Span>, String> {
-    backoff.check()?;
+    backoff.check(owner.group, space)?;
     let partitions = with_proof(node, owner, space, |proof, _| Ok(proof.partitions)).await?;
     let mut filled = Vec::new();
     for partition in &partitions {
@@ -199,7 +248,7 @@ async fn fill(
         proof.check(copy, space)
     };
     if let Err(reason) = with_proof(node, owner, space, check).await {
-        backoff.on_incomplete(&reason);
+        backoff.on_incomplete(owner.group, space, &reason);
         return Err(reason);
     }
     tracing::info!(

@@ -11,6 +11,7 @@
 //! value from the log.
 
 use std::{
+    collections::BTreeSet,
     ops::{Bound, ControlFlow},
     sync::Arc,
     time::Duration,
@@ -27,7 +28,9 @@ use watertable_core::{
 use watertable_raft::{PartitionState, read_partition_state};
 use watertable_storage::{Items, ItemsView, Repair, next_key};
 
-use super::{FETCH_TIMEOUT, donors, intersection, items::on_store, parts_in, wake_everywhere};
+use super::{
+    FETCH_TIMEOUT, donors, intersection, is_item_repair_stuck, items::on_store, parts_in, wake_everywhere,
+};
 use crate::node::{
     Error, Node, Replica,
     routing::partition::{PartitionRequest, ReadFrom},
@@ -171,14 +174,17 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
     on_store(node, move |store| store.forget_holes_outside(&owned)).await?;
     let holes = node.items().repair().holes();
     let mut result = Ok(());
+    let mut lacking = BTreeSet::new();
     for owner in owners {
         for part in parts_in(&owner, &holes) {
             if let Err(reason) = refill(node, owner.group, part).await {
                 wake_everywhere(node, vec![owner.group]);
+                lacking.insert(owner.group);
                 result = Err(format!("partition {}: {reason}", owner.group));
             }
         }
     }
+    node.shared.repairs.state().lacking_items = lacking;
     result
 }
 
@@ -186,6 +192,7 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
 ///
 /// A donor that is damaged itself may be about to switch to new files with a hole in the same range, because a hole is wider than its
 /// damage. Each of the two nodes would then rely on the other. So the items of such a donor go into the store's copy at once.
+/// While the repair is stuck, the items of any donor do. Otherwise each further attempt would fetch those items again.
 pub(super) async fn check_donors(node: &Node, group: GroupId, ranges: &[Span]) -> Result<(), NoPage> {
     if ranges.is_empty() {
         return Ok(());
@@ -197,8 +204,8 @@ pub(super) async fn check_donors(node: &Node, group: GroupId, ranges: &[Span]) -
         while let Some(range) = rest {
             let page = fetch(node, group, GetStoredItems { range: range.clone(), min_index }).await?;
             // A replica that is behind cannot take a page. But no other node relies on it.
-            let must_take =
-                page.is_from_damaged_files && min_index > 0 && reaches(node, group, page.index).await?;
+            let is_wanted = page.is_from_damaged_files || is_item_repair_stuck(node);
+            let must_take = is_wanted && min_index > 0 && reaches(node, group, page.index).await?;
             let end = if must_take { copy_page(node, group, &range).await? } else { page.end };
             rest = remainder(range, end);
         }
