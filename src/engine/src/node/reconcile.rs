@@ -14,6 +14,7 @@ mod lost;
 mod old_keys;
 mod removal;
 pub(super) mod survivor;
+mod unapplied;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -212,9 +213,15 @@ impl Reconciler {
         let advice = "Check the disk, and see \"Corruption\" in docs/recovery.md";
         let launch =
             started.map_err(|error| format!("{}. {advice}", does_not_start(partition.group, &error)))?;
-        if let Launch::NeedsItems = launch {
-            // That may take hours, and the node's other replicas must not wait for it.
-            self.add_job([partition.group].into(), launch::rebuild(self.node.clone(), partition.group));
+        // A rebuild or a repair may take hours, and the node's other replicas must not wait for it.
+        let group = partition.group;
+        match launch {
+            Launch::NeedsItems => self.add_job([group].into(), launch::rebuild(self.node.clone(), group)),
+            Launch::NeedsEntries { damaged_at } => {
+                let waiting = unapplied::wait_for_repair(self.node.log().clone(), group, damaged_at);
+                self.add_job([group].into(), waiting);
+            }
+            Launch::Started | Launch::Later => {}
         }
         Ok(matches!(launch, Launch::Started))
     }

@@ -16,7 +16,7 @@ use watertable_core::{
 };
 use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timing};
 
-use super::{birth, hidden_calls};
+use super::{birth, hidden_calls, unapplied};
 use crate::node::{
     Node,
     replica::{Context, PartitionView, ReplicaLoop},
@@ -34,6 +34,10 @@ pub(super) enum Launch {
     Later,
     /// It has lost its items, and an attempt to [`rebuild`] it is due.
     NeedsItems,
+    /// The log must be repaired first: a read from this index on meets damage.
+    NeedsEntries {
+        damaged_at: u64,
+    },
 }
 
 /// Starts a replica, if it can be started now.
@@ -71,6 +75,12 @@ pub(super) async fn start_replica(
         return Ok(if may_ask && !machine.is_blocked() { Launch::NeedsItems } else { Launch::Later });
     }
     shared.lost.retain(|other| other != group);
+    // Nobody could repair the log of an only replica. Its start fails instead, and tells the operator what to do.
+    if partition.holders() != [node.id()]
+        && let Some(damaged_at) = unapplied::find_damage(&shared.log, group, view.state.borrow().applied)
+    {
+        return Ok(Launch::NeedsEntries { damaged_at });
+    }
     let config = GroupConfig {
         group,
         peers: shared.peers.clone(),
