@@ -97,7 +97,8 @@ impl From<Error> for Exception {
             | Error::Damaged
             | Error::MissingRecords(_)
             | Error::Unknown
-            | Error::Internal => Self("ServiceException", 500, message),
+            | Error::Internal
+            | Error::OnlyReplicaDamaged => Self("ServiceException", 500, message),
         }
     }
 }

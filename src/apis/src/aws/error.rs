@@ -149,7 +149,9 @@ fn row(error: &Error) -> (u16, &'static str, &'static str) {
         Error::DiskFull | Error::Moved | Error::Damaged | Error::MissingRecords(_) => {
             (503, SERVICE, "ServiceUnavailable")
         }
-        Error::Unknown | Error::Internal => (500, DYNAMODB, "InternalServerError"),
+        Error::Unknown | Error::Internal | Error::OnlyReplicaDamaged => {
+            (500, DYNAMODB, "InternalServerError")
+        }
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn status(error: &Error) -> Status {
         | Error::MissingRecords(_) => (Code::Unavailable, "ServiceUnavailable"),
         Error::Overloaded => (Code::ResourceExhausted, "ThrottlingException"),
         Error::Unknown => (Code::Aborted, "OutcomeUnknown"),
-        Error::Internal => (Code::Internal, "InternalServerError"),
+        Error::Internal | Error::OnlyReplicaDamaged => (Code::Internal, "InternalServerError"),
     };
     let mut details = ErrorDetails::with_error_info(reason, DOMAIN, []);
     if *error == Error::Overloaded {
@@ -85,6 +85,7 @@ pub(super) fn of(status: &Status) -> Error {
         (Code::Unavailable, _) => Error::Unavailable(message.trim_start_matches("unavailable: ").to_owned()),
         (Code::ResourceExhausted, _) => Error::Overloaded,
         (Code::Aborted, _) => Error::Unknown,
+        (Code::Internal, _) if message == Error::OnlyReplicaDamaged.to_string() => Error::OnlyReplicaDamaged,
         _ => Error::internal("a call within the node failed", status),
     }
 }

@@ -92,7 +92,7 @@ pub enum Error {
     #[error("unavailable: the partition has been split")]
     Moved,
     /// *Unavailable*: this replica cannot read its items or its log, but another one may. A request that is routed tries the
-    /// others, and ends with `Unavailable`, or with `Internal` if there are none. Since format 17.
+    /// others, and ends with `Unavailable`, or with `OnlyReplicaDamaged` if there are none. Since format 17.
     #[error("unavailable: {DAMAGED}")]
     Damaged,
     /// *Unavailable*: the archive answers, but lacks records that the stream should have. Trying again helps only once an operator
@@ -105,6 +105,11 @@ pub enum Error {
     /// *Fatal* for this request: stored data is corrupt or a disk failed. Made by [`Self::internal`], which logs the cause.
     #[error("internal error")]
     Internal,
+    /// *Fatal* for this request: the partition's only replica cannot read its items or its log. Other nodes receive this error as
+    /// `Internal`, which all versions know.
+    #[error("the only replica's data on the disk are damaged: see `watertable cluster status`")]
+    #[serde(rename(serialize = "Internal"), skip_deserializing)]
+    OnlyReplicaDamaged,
 }
 
 /// DynamoDB's code for the reason of a cancellation.

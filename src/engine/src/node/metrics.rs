@@ -71,7 +71,7 @@ impl Metrics {
         match result {
             Ok(_) => self.writes.record(elapsed),
             Err(error) if error.is_unavailable() => add(&self.writes_unavailable, 1),
-            Err(Error::Unknown | Error::Internal) => add(&self.writes_unknown, 1),
+            Err(Error::Unknown | Error::Internal | Error::OnlyReplicaDamaged) => add(&self.writes_unknown, 1),
             Err(_) => add(&self.writes_rejected, 1),
         }
     }

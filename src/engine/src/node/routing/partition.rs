@@ -171,7 +171,9 @@ impl Node {
             match result {
                 Ok(response) => return Ok(response),
                 // No retry helps, and clients must not take lasting damage for overload.
-                Err(Error::Damaged) if !has_other_holders(self, group) => return Err(Error::Internal),
+                Err(Error::Damaged) if !has_other_holders(self, group) => {
+                    return Err(Error::OnlyReplicaDamaged);
+                }
                 // A damaged leader is about to hand its leadership over.
                 Err(error) => attempts.on_failure(error.or_unavailable(), Instant::now())?,
             }
