@@ -27,7 +27,8 @@ def make_certificates(folder):
 
     def request(name, subject):
         # The manual's keys are RSA, which takes long to generate.
-        kind = "rsa:2048" if name in ("root", "signed") else "ec -pkeyopt ec_paramgen_curve:P-256"
+        curve = "P-521" if name.startswith("p521") else "P-256"
+        kind = "rsa:2048" if name in ("root", "signed") else f"ec -pkeyopt ec_paramgen_curve:{curve}"
         openssl(f"req -new -newkey {kind} -nodes -text -out {name}.csr -keyout {name}.key -subj /CN={subject}")
 
     def sign(name, subject, issuer, options="-days 365"):
@@ -42,8 +43,8 @@ def make_certificates(folder):
     (folder / "authority.cnf").write_text("basicConstraints = critical, CA:true\n")
     for name in ("own", "other_own"):
         openssl(f"req -new -x509 -days 365 -nodes -text -out {name}.crt -keyout {name}.key -subj /CN=localhost")
-    # Both roots have the same name, so that only the signature tells them apart.
-    for name in ("root", "other_root"):
+    # All roots have the same name, so that only the signature tells them apart.
+    for name in ("root", "other_root", "p521_root", "p521_other_root"):
         request(name, "root")
         openssl(f"x509 -req -in {name}.csr -text -days 3650 -extfile authority.cnf -signkey {name}.key -out {name}.crt")
     sign("signed", "localhost", "root")
@@ -55,6 +56,12 @@ def make_certificates(folder):
     sign("client", "certified", "root")
     sign("signed_by_client", "localhost", "client")
     append("signed_by_client", "client")
+    (folder / "host.cnf").write_text("subjectAltName = DNS:localhost\n")
+    sign("p521", "localhost", "p521_root")
+    sign("p521_for_the_web", "localhost", "p521_root", "-days 365 -sha384 -extfile host.cnf")
+    sign("p521_sha512", "localhost", "p521_root", "-days 365 -sha512")
+    sign("p521_client", "certified", "root")
+    openssl("ec -in p521_client.key -out p521_client.sec1.key")
     for key in folder.glob("*.key"):
         key.chmod(0o600)
 
@@ -68,11 +75,12 @@ class ManualPostgres(Postgres):
             settings.write(f"ssl_cert_file = '{self.pem}'\nssl_key_file = '{self.pem}'\n")
         return [*command, "-k", self.folder, f"--ssl_ca_file={self.folder}/root.crt"]
 
-    def use(self, certificate, protocol="TLSv1.3"):
+    def use(self, certificate, protocol="TLSv1.3", curve="prime256v1"):
         settings = {
             "ssl_cert_file": f"{self.folder}/{certificate}.crt",
             "ssl_key_file": f"{self.folder}/{certificate}.key",
             "ssl_max_protocol_version": protocol,
+            "ssl_ecdh_curve": curve,
         }
         for name, value in settings.items():
             self.sql(f"ALTER SYSTEM SET {name} = '{value}'")
@@ -129,6 +137,8 @@ def write_private(path, text):
         ("signed", "root", "TLSv1.3"),
         ("signed", "root", "TLSv1.2"),
         ("chained", "root", "TLSv1.3"),
+        ("p521", "p521_root", "TLSv1.3"),
+        ("p521_for_the_web", "p521_root", "TLSv1.3"),
     ],
 )
 def test_the_certificates_of_the_manual_are_accepted(server, table, certificate, root, protocol):
@@ -151,6 +161,8 @@ def test_the_certificates_of_the_manual_are_accepted(server, table, certificate,
         ("misnamed", "root"),
         ("expired", "root"),
         ("signed_by_client", "root"),
+        ("p521", "p521_other_root"),
+        ("p521_for_the_web", "p521_other_root"),
     ],
 )
 def test_a_wrong_certificate_is_refused(server, table, certificate, root):
@@ -182,6 +194,23 @@ def test_a_client_certificate_logs_in(server, table, home):
     for path in files.values():
         write_private(home / f".postgresql/postgresql{path.suffix}", path.read_text())
     assert_connects(table, server.url_for("certified"))
+
+
+@pytest.mark.parametrize("protocol", ["TLSv1.2", "TLSv1.3"])
+@pytest.mark.parametrize("curve", ["prime256v1", "secp521r1"])
+def test_p521_works_for_the_server_the_client_and_the_key_exchange(server, table, home, protocol, curve):
+    server.use("p521_sha512", protocol, curve)
+    verified = {"sslmode": "verify-full", "sslrootcert": server.folder / "p521_root.crt"}
+    assert_connects(table, server.url_for(f"sink:{PASSWORD}", **verified))
+    for key_file in ("p521_client.key", "p521_client.sec1.key"):
+        write_private(home / key_file, (server.folder / key_file).read_text())
+        identity = {"sslcert": server.folder / "p521_client.crt", "sslkey": home / key_file}
+        url = server.url_for("certified", **verified, **identity)
+        if (protocol, curve) == ("TLSv1.2", "prime256v1"):
+            # In TLS 1.2, the server accepts only a client's key on its own curve.
+            assert_fails(table, url, "IllegalParameter")
+        else:
+            assert_connects(table, url)
 
 
 def test_a_password_file_is_read_unless_others_may_read_it(server, table, home):

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod connection;
+mod p521;
 mod passfile;
 mod sql;
 mod tls;

@@ -146,7 +146,8 @@ impl From<tokio_postgres::Error> for Error {
         let mut text = format!("PostgreSQL: {}", cause(&error));
         // The server does not say what it has in common with this client.
         if is_of_tls(&error) && text.contains("HandshakeFailure") {
-            text += ". The server needs TLS 1.2 or 1.3, and a key that is RSA, Ed25519, P-256 or P-384";
+            text +=
+                ". The server needs TLS 1.2 or 1.3, and a key that is RSA, Ed25519, P-256, P-384 or P-521";
         }
         if passes { Self::Unavailable(text) } else { Self::Stopped(text) }
     }

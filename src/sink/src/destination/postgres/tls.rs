@@ -17,9 +17,8 @@ use tokio_rustls::rustls::{
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use watertable_wire::rpc::{tls_client_builder, tls_provider};
 
-use super::certificates::Certificate;
+use super::{certificates::Certificate, p521};
 use crate::{Address, Error};
 
 pub(super) struct Tls {
@@ -55,15 +54,18 @@ impl Tls {
         // Like libpq, `require` verifies the chain if the default file of authorities exists.
         let has_default_authorities = name == "require" && address.ca.is_some();
         let verifies = has_authorities || has_default_authorities || name.starts_with("verify");
+        let provider = p521::provider();
         let verifier = Verifier {
             roots: verifies
                 .then(|| address.authorities())
                 .transpose()?
                 .map(|authorities| authorities.roots()),
             checks_name: name == "verify-full",
-            algorithms: tls_provider().signature_verification_algorithms,
+            algorithms: provider.signature_verification_algorithms,
         };
-        let builder = tls_client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder.expect("a provider supports TLS 1.2 or 1.3");
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         let names_identity = ["sslcert", "sslkey"].iter().any(|name| address.parameters.contains_key(*name));
         let identity = match client_identity(address) {
             // The default files may be meant for another server. This server says so if it needs a certificate.
@@ -103,7 +105,9 @@ fn client_identity(address: &mut Address) -> Result<Option<CertifiedKey>, Error>
     let key = key.map_err(|_| {
         invalid(&key_file, &"it has no private key in PEM without a password: name one with sslkey")
     })?;
-    let key = crypto::ring::sign::any_supported_type(&key).map_err(|error| invalid(&key_file, &error))?;
+    let key =
+        crypto::ring::sign::any_supported_type(&key).or_else(|error| p521::signing_key(&key).ok_or(error));
+    let key = key.map_err(|error| invalid(&key_file, &error))?;
     // The library's own constructor would parse the certificate, and refuse one of version 1.
     Ok(Some(CertifiedKey::new(chain, key)))
 }
