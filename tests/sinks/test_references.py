@@ -240,6 +240,38 @@ def test_a_retry_leaves_out_only_the_row_that_a_deferred_trigger_refuses(node, p
     assert {item["id"] for item in postgres.items(orders)} == {"first", "good"}
 
 
+@pytest.mark.parametrize("bad_table", ["orders", "customers"])
+def test_a_retry_with_many_needed_and_many_bad_rows_writes_each_row_only_a_few_times(node, postgres, bad_table):
+    shop = Shop(node, postgres)
+    customers, orders = shop.customers, shop.orders
+    shop.words += ["--column", f"{customers}.customer:text", *orders.on_failure, "--max-refused", 0]
+    shop.sink("--copy-again")
+    postgres.sql(f"ALTER TABLE {customers} ADD FOREIGN KEY (customer) REFERENCES {customers} {CASCADE}")
+    needed = [{"id": f"c{number}"} for number in range(200)]
+    # The sink leaves out rows by the values in their errors only for up to 32 errors.
+    orphans = [{"id": f"orphan{number}", "customer": f"nobody{number}"} for number in range(40)]
+    with refusing_all(postgres, customers), refusing_all(postgres, orders):
+        customers.put(*needed)
+        getattr(shop, bad_table).put(*orphans)
+        shop.sink()
+    orders.put(*[{"id": f"order of {customer['id']}", "customer": customer["id"]} for customer in needed])
+    # A sequence also counts the writes that are rolled back.
+    postgres.sql(f"""
+        CREATE SEQUENCE writes_{customers};
+        CREATE FUNCTION count_{customers}() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN PERFORM nextval('writes_{customers}'); RETURN NEW; END $$;
+        CREATE TRIGGER count BEFORE INSERT ON {customers} FOR EACH ROW EXECUTE FUNCTION count_{customers}()
+    """)
+
+    node.run("sink", "retry", customers, orders, "--to", postgres.url, *orders.on_failure, code=1)
+    assert shop.errors().keys() == {orphan["id"] for orphan in orphans}
+    assert len(postgres.items(customers)) == len(needed) + 2
+    assert len(postgres.items(orders)) == len(needed) + 1
+    # The 32 errors cost 33 writes of each row. A bisection for each needed row would cost over 200 more.
+    [(writes,)] = postgres.sql(f"SELECT last_value FROM writes_{customers}")
+    assert writes < 60 * len(needed)
+
+
 def test_a_sink_that_waits_for_a_moment_is_reported_as_blocked(node, postgres, start):
     shop = Shop(node, postgres, by_trigger=True)
     with refusing_all(postgres, shop.orders):

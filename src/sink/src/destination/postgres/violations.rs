@@ -6,12 +6,20 @@
 //! The transaction already has the stream's changes, and those may need a retried row. Bisection works only if the transaction
 //! passes without the changes under test. So a trial first finds and writes the needed rows.
 //!
-//! Bisection separates rows that are valid only together, and takes long if many rows are needed. So a trial begins with a shortcut:
-//! it leaves out only the rows whose values PostgreSQL's errors name, and writes all others together.
+//! Bisection separates rows that are valid only together, and takes long if many rows are needed. So a trial tries
+//! three shortcuts first:
+//!
+//! 1. It leaves out only the rows whose values PostgreSQL's errors name, and writes all others together.
+//! 2. It writes whole tables, because the needed rows and the bad rows are mostly of different tables.
+//! 3. It looks for each needed row among those whose keys the error mentions.
 
-use serde_json::{Map, Value};
+mod guesses;
+
+use std::collections::BTreeSet;
+
 use tokio_postgres::Client;
 
+use self::guesses::{has_values, mentions_key, named_values};
 use super::{Postgres, cause, is_deferred_violation, is_storable};
 use crate::{
     Error,
@@ -25,8 +33,10 @@ const HAS_DEFERRED_CONSTRAINTS: &str = "SELECT EXISTS (SELECT FROM pg_trigger \
 
 /// A row may fail only because the row that it refers to comes later. So the failed rows are tried again, up to this often.
 const ROUNDS_MAX: usize = 4;
-/// The shortcut writes nearly all rows again for each error. It gives up after this many errors.
+/// The first shortcut writes nearly all rows again for each error. It gives up after this many errors.
 const NAMED_ERRORS_MAX: usize = 32;
+/// The third shortcut tries at most this many rows for an error. Short keys may be words of any error.
+const MENTIONED_ROWS_MAX: usize = 8;
 
 /// A retried change, with its table.
 #[derive(Clone, Copy)]
@@ -59,36 +69,6 @@ pub(super) async fn find<'a>(
     Ok(violations.into_iter().map(refusal).collect())
 }
 
-/// The columns and values in an error such as "Key (shop, customer)=(7, ann) is not present". This is only a guess: PostgreSQL does not quote
-/// the values, and the error of a trigger has any form.
-fn named_values(error: &str) -> Vec<(&str, &str)> {
-    let parse = || {
-        let (before, after) = error.split_once(")=(")?;
-        let (_, columns) = before.rsplit_once('(')?;
-        let (values, _) = after.split_once(") ")?;
-        let columns: Vec<&str> = columns.split(", ").map(|column| column.trim_matches('"')).collect();
-        // The last value may contain the separator.
-        let values = values.splitn(columns.len(), ", ");
-        Some(columns.into_iter().zip(values).collect())
-    };
-    parse().unwrap_or_default()
-}
-
-/// Whether the item of a change has all of these attributes with these values. A column has the name of its attribute.
-/// Of a deleted item, only the key is known.
-fn has_values(change: &Change, values: &[(&str, &str)]) -> bool {
-    let Some(body) = &change.body else {
-        return change.key.0.iter().eq(values.iter().map(|(_, value)| value));
-    };
-    let Ok(item) = serde_json::from_str::<Map<String, Value>>(body) else { return false };
-    let has_value = |(name, value): &(&str, &str)| match item.get(*name) {
-        Some(Value::String(text)) => text == value,
-        Some(other) => serde_json::from_str::<Value>(value).is_ok_and(|parsed| parsed == *other),
-        None => false,
-    };
-    !values.is_empty() && values.iter().all(has_value)
-}
-
 /// Writes that are all rolled back in the end.
 struct Trial<'p> {
     postgres: &'p Postgres<'p>,
@@ -106,9 +86,14 @@ impl Trial<'_> {
     async fn run<'a>(&self, candidates: Vec<Candidate<'a>>) -> Result<Vec<Violation<'a>>, Error> {
         let Some(error) = self.error_with(&candidates).await? else { return Ok(Vec::new()) };
         let mut waiting = self.write_all_but_suspects(&candidates, error).await?.unwrap_or(candidates);
-        while let Some(error) = self.error_with(&[]).await? {
+        let mut unmet_need = self.error_with(&[]).await?;
+        if unmet_need.is_some() && self.write_needed_tables(&mut waiting).await? {
+            unmet_need = None;
+        }
+        while let Some(error) = unmet_need {
             let Some(position) = self.find_needed(&waiting, &error).await? else { return Ok(Vec::new()) };
             self.write(&[waiting.remove(position)]).await?;
+            unmet_need = self.error_with(&[]).await?;
         }
         self.settle_checks().await?;
 
@@ -148,10 +133,37 @@ impl Trial<'_> {
         Ok(None)
     }
 
-    /// The position of the first candidate with which `error` goes away. Changes nothing.
+    /// Looks for one table with whose candidates the transaction passes, or without whose candidates it does. If there is such a table,
+    /// this writes the passing candidates, removes them from `waiting`, and returns `true`.
+    async fn write_needed_tables(&self, waiting: &mut Vec<Candidate<'_>>) -> Result<bool, Error> {
+        let tables: BTreeSet<usize> = waiting.iter().map(|candidate| candidate.table).collect();
+        if tables.len() < 2 {
+            return Ok(false);
+        }
+        for table in tables {
+            let (inside, outside): (Vec<_>, Vec<_>) =
+                waiting.iter().partition(|candidate| candidate.table == table);
+            for (tried, others) in [(&inside, &outside), (&outside, &inside)] {
+                if self.error_with(tried).await?.is_none() {
+                    self.write(tried).await?;
+                    waiting.clone_from(others);
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// The position of a candidate with which `error` goes away. Changes nothing.
     ///
     /// PostgreSQL checks the rows in the order of their writes. So a candidate's own violation does not hide that error.
     async fn find_needed(&self, candidates: &[Candidate<'_>], error: &str) -> Result<Option<usize>, Error> {
+        let is_mentioned = |position: &usize| mentions_key(error, &candidates[*position].change.key);
+        for position in (0..candidates.len()).filter(is_mentioned).take(MENTIONED_ROWS_MAX) {
+            if self.error_with(&[candidates[position]]).await?.as_deref() != Some(error) {
+                return Ok(Some(position));
+            }
+        }
         if self.error_with(candidates).await?.as_deref() == Some(error) {
             return Ok(None);
         }
@@ -223,20 +235,5 @@ impl Trial<'_> {
             self.postgres.execute(&statements.upsert, &items, &mut Written::default()).await?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_names_columns_with_their_values() {
-        let orphan =
-            r#"violates "fk" (Key ("Shop", customer)=(7, ann) is not present in table "customers".)"#;
-        assert_eq!(named_values(orphan), [("Shop", "7"), ("customer", "ann")]);
-        assert_eq!(named_values("duplicate key (Key (code)=(x) already exists.)"), [("code", "x")]);
-        assert_eq!(named_values("(Key (name)=(Doe, John) already exists.)"), [("name", "Doe, John")]);
-        assert_eq!(named_values("no such customer"), []);
     }
 }
