@@ -3,6 +3,7 @@
 The certificates are made as in PostgreSQL's manual, "Creating Certificates". Each URL is also tried with libpq.
 """
 
+import os
 import subprocess
 
 import psycopg
@@ -27,7 +28,7 @@ def make_certificates(folder):
 
     def request(name, subject):
         # The manual's keys are RSA, which takes long to generate.
-        curve = "P-521" if name.startswith("p521") else "P-256"
+        curve = {"p521": "P-521", "p384": "P-384"}.get(name[:4], "P-256")
         kind = "rsa:2048" if name in ("root", "signed") else f"ec -pkeyopt ec_paramgen_curve:{curve}"
         openssl(f"req -new -newkey {kind} -nodes -text -out {name}.csr -keyout {name}.key -subj /CN={subject}")
 
@@ -44,7 +45,7 @@ def make_certificates(folder):
     for name in ("own", "other_own"):
         openssl(f"req -new -x509 -days 365 -nodes -text -out {name}.crt -keyout {name}.key -subj /CN=localhost")
     # All roots have the same name, so that only the signature tells them apart.
-    for name in ("root", "other_root", "p521_root", "p521_other_root"):
+    for name in ("root", "other_root", "p256_root", "p384_root", "p521_root", "p521_other_root"):
         request(name, "root")
         openssl(f"x509 -req -in {name}.csr -text -days 3650 -extfile authority.cnf -signkey {name}.key -out {name}.crt")
     sign("signed", "localhost", "root")
@@ -60,6 +61,8 @@ def make_certificates(folder):
     sign("p521", "localhost", "p521_root")
     sign("p521_for_the_web", "localhost", "p521_root", "-days 365 -sha384 -extfile host.cnf")
     sign("p521_sha512", "localhost", "p521_root", "-days 365 -sha512")
+    sign("p256_sha512", "localhost", "p256_root", "-days 365 -sha512")
+    sign("p384_sha512", "localhost", "p384_root", "-days 365 -sha512 -extfile host.cnf")
     sign("p521_client", "certified", "root")
     openssl("ec -in p521_client.key -out p521_client.sec1.key")
     for key in folder.glob("*.key"):
@@ -161,6 +164,7 @@ def test_the_certificates_of_the_manual_are_accepted(server, table, certificate,
         ("misnamed", "root"),
         ("expired", "root"),
         ("signed_by_client", "root"),
+        ("p256_sha512", "other_root"),
         ("p521", "p521_other_root"),
         ("p521_for_the_web", "p521_other_root"),
     ],
@@ -211,6 +215,26 @@ def test_p521_works_for_the_server_the_client_and_the_key_exchange(server, table
             assert_fails(table, url, "IllegalParameter")
         else:
             assert_connects(table, url)
+
+
+@pytest.mark.parametrize("curve", ["p256", "p384"])
+def test_an_authority_may_sign_with_sha512_on_any_curve(server, table, curve):
+    server.use(f"{curve}_sha512")
+    verified = {"sslmode": "verify-full", "sslrootcert": server.folder / f"{curve}_root.crt"}
+    assert_connects(table, server.url_for(f"sink:{PASSWORD}", **verified))
+    bound = server.url_for(f"sink:{PASSWORD}", channel_binding="require", **verified)
+    assert "not signed by ECDSA with SHA-512" in table.sink(bound, code=1)
+
+
+def test_a_server_on_p256_may_sign_its_handshake_with_sha512(table):
+    with ManualPostgres() as server:
+        server.use("chained", "TLSv1.2")
+        settings = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n"
+        (server.folder / "openssl.cnf").write_text(settings + "SignatureAlgorithms = ECDSA+SHA512:ECDSA+SHA256\n")
+        server.kill()
+        server.env = os.environ | {"OPENSSL_CONF": str(server.folder / "openssl.cnf")}
+        server.start()
+        assert_connects(table, server.url_for(f"sink:{PASSWORD}", sslmode="require"))
 
 
 def test_a_password_file_is_read_unless_others_may_read_it(server, table, home):

@@ -2,7 +2,7 @@
 
 mod certificates;
 mod connection;
-mod p521;
+mod curves;
 mod passfile;
 mod sql;
 mod tls;

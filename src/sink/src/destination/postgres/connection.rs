@@ -149,6 +149,9 @@ impl From<tokio_postgres::Error> for Error {
             text +=
                 ". The server needs TLS 1.2 or 1.3, and a key that is RSA, Ed25519, P-256, P-384 or P-521";
         }
+        if text.contains("server did not use channel binding") {
+            text += ". Channel binding needs TLS, and a server's certificate that is not signed by ECDSA with SHA-512";
+        }
         if passes { Self::Unavailable(text) } else { Self::Stopped(text) }
     }
 }

@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 
-use super::{certificates::Certificate, p521};
+use super::{certificates::Certificate, curves};
 use crate::{Address, Error};
 
 pub(super) struct Tls {
@@ -54,7 +54,7 @@ impl Tls {
         // Like libpq, `require` verifies the chain if the default file of authorities exists.
         let has_default_authorities = name == "require" && address.ca.is_some();
         let verifies = has_authorities || has_default_authorities || name.starts_with("verify");
-        let provider = p521::provider();
+        let provider = curves::provider();
         let verifier = Verifier {
             roots: verifies
                 .then(|| address.authorities())
@@ -105,8 +105,8 @@ fn client_identity(address: &mut Address) -> Result<Option<CertifiedKey>, Error>
     let key = key.map_err(|_| {
         invalid(&key_file, &"it has no private key in PEM without a password: name one with sslkey")
     })?;
-    let key =
-        crypto::ring::sign::any_supported_type(&key).or_else(|error| p521::signing_key(&key).ok_or(error));
+    let key = crypto::ring::sign::any_supported_type(&key)
+        .or_else(|error| curves::p521_signing_key(&key).ok_or(error));
     let key = key.map_err(|error| invalid(&key_file, &error))?;
     // The library's own constructor would parse the certificate, and refuse one of version 1.
     Ok(Some(CertifiedKey::new(chain, key)))

@@ -1,6 +1,6 @@
-//! Adds the curve P-521 to the cryptography of TLS. libpq supports this curve, and ring does not.
+//! Adds to the cryptography of TLS what libpq supports and ring does not: the curve P-521, and SHA-512 on P-256 and P-384.
 //!
-//! The arithmetic is that of the library `p521`. This file only fits the library to the interfaces of rustls.
+//! The arithmetic is that of the libraries `p256`, `p384` and `p521`. This file only fits them to the interfaces of rustls.
 
 use std::sync::{Arc, LazyLock};
 
@@ -8,7 +8,7 @@ use p521::{
     PublicKey, SecretKey,
     ecdh::EphemeralSecret,
     ecdsa::{
-        self, DerSignature, Signature, VerifyingKey,
+        self, DerSignature,
         signature::{Signer as _, hazmat::PrehashVerifier},
     },
     elliptic_curve::{Generate, sec1::ToSec1Point},
@@ -35,63 +35,93 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let mut provider = CryptoProvider::clone(&tls_provider());
         provider.kx_groups.push(&KeyExchangeGroup);
-        provider.signature_verification_algorithms = with_p521(provider.signature_verification_algorithms);
+        provider.signature_verification_algorithms =
+            with_added_verifiers(provider.signature_verification_algorithms);
         provider.into()
     });
     PROVIDER.clone()
 }
 
-fn with_p521(algorithms: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
+fn with_added_verifiers(algorithms: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     type Algorithm = &'static dyn SignatureVerificationAlgorithm;
     // An authority may sign with any of these hashes. OpenSSL's default is SHA-256 on every curve.
-    let of_certificates: [Algorithm; 3] = [&Verifier::Sha256, &Verifier::Sha384, &Verifier::Sha512];
+    let of_certificates: [Algorithm; 5] = [
+        &Verifier::P521Sha256,
+        &Verifier::P521Sha384,
+        &Verifier::P521Sha512,
+        &Verifier::P384Sha512,
+        &Verifier::P256Sha512,
+    ];
     let mut mapping = Vec::new();
     for (scheme, known) in algorithms.mapping {
         // In TLS 1.2, a scheme names only the hash, and allows every curve. TLS 1.3 uses only a scheme's first algorithm.
         let added: Option<Algorithm> = match scheme {
-            SignatureScheme::ECDSA_NISTP256_SHA256 => Some(&Verifier::Sha256),
-            SignatureScheme::ECDSA_NISTP384_SHA384 => Some(&Verifier::Sha384),
+            SignatureScheme::ECDSA_NISTP256_SHA256 => Some(&Verifier::P521Sha256),
+            SignatureScheme::ECDSA_NISTP384_SHA384 => Some(&Verifier::P521Sha384),
             _ => None,
         };
         let of_scheme: Vec<Algorithm> = known.iter().copied().chain(added).collect();
         mapping.push((*scheme, &*of_scheme.leak()));
     }
-    mapping.push((SCHEME, &[&Verifier::Sha512]));
+    mapping.push((SCHEME, &[&Verifier::P521Sha512, &Verifier::P384Sha512, &Verifier::P256Sha512]));
     WebPkiSupportedAlgorithms {
         all: [algorithms.all, &of_certificates].concat().leak(),
         mapping: mapping.leak(),
     }
 }
 
-/// Verifies signatures by a key on P-521 over one kind of hash.
+/// Verifies signatures by a key on one curve over one kind of hash.
 #[derive(Debug)]
 enum Verifier {
-    Sha256,
-    Sha384,
-    Sha512,
+    P256Sha512,
+    P384Sha512,
+    P521Sha256,
+    P521Sha384,
+    P521Sha512,
+}
+
+impl Verifier {
+    fn verify_hash(&self, key: &[u8], hash: &[u8], der: &[u8]) -> Result<(), ecdsa::Error> {
+        match self {
+            Self::P256Sha512 => {
+                let signature = p256::ecdsa::Signature::from_der(der)?;
+                p256::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(hash, &signature)
+            }
+            Self::P384Sha512 => {
+                let signature = p384::ecdsa::Signature::from_der(der)?;
+                p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(hash, &signature)
+            }
+            Self::P521Sha256 | Self::P521Sha384 | Self::P521Sha512 => {
+                let signature = ecdsa::Signature::from_der(der)?;
+                ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(hash, &signature)
+            }
+        }
+    }
 }
 
 impl SignatureVerificationAlgorithm for Verifier {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let key = VerifyingKey::from_sec1_bytes(key).map_err(|_| InvalidSignature)?;
-        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
         let hash = match self {
-            Self::Sha256 => Sha256::digest(message).to_vec(),
-            Self::Sha384 => Sha384::digest(message).to_vec(),
-            Self::Sha512 => Sha512::digest(message).to_vec(),
+            Self::P521Sha256 => Sha256::digest(message).to_vec(),
+            Self::P521Sha384 => Sha384::digest(message).to_vec(),
+            Self::P256Sha512 | Self::P384Sha512 | Self::P521Sha512 => Sha512::digest(message).to_vec(),
         };
-        key.verify_prehash(&hash, &signature).map_err(|_| InvalidSignature)
+        self.verify_hash(key, &hash, signature).map_err(|_| InvalidSignature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_P521
+        match self {
+            Self::P256Sha512 => alg_id::ECDSA_P256,
+            Self::P384Sha512 => alg_id::ECDSA_P384,
+            Self::P521Sha256 | Self::P521Sha384 | Self::P521Sha512 => alg_id::ECDSA_P521,
+        }
     }
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
         match self {
-            Self::Sha256 => alg_id::ECDSA_SHA256,
-            Self::Sha384 => alg_id::ECDSA_SHA384,
-            Self::Sha512 => alg_id::ECDSA_SHA512,
+            Self::P521Sha256 => alg_id::ECDSA_SHA256,
+            Self::P521Sha384 => alg_id::ECDSA_SHA384,
+            Self::P256Sha512 | Self::P384Sha512 | Self::P521Sha512 => alg_id::ECDSA_SHA512,
         }
     }
 }
@@ -138,7 +168,7 @@ impl ActiveKeyExchange for KeyExchange {
 }
 
 /// The key of a client certificate. `None`: the key is not on P-521.
-pub(super) fn signing_key(der: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+pub(super) fn p521_signing_key(der: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     let secret = match der {
         PrivateKeyDer::Pkcs8(der) => SecretKey::from_pkcs8_der(der.secret_pkcs8_der()).ok()?,
         PrivateKeyDer::Sec1(der) => SecretKey::from_sec1_der(der.secret_sec1_der()).ok()?,
