@@ -240,21 +240,27 @@ def test_a_retry_leaves_out_only_the_row_that_a_deferred_trigger_refuses(node, p
     assert {item["id"] for item in postgres.items(orders)} == {"first", "good"}
 
 
-@pytest.mark.parametrize("bad_table", ["orders", "customers"])
-def test_a_retry_with_many_needed_and_many_bad_rows_writes_each_row_only_a_few_times(node, postgres, bad_table):
+@pytest.mark.parametrize(("bad_table", "referred"), [("orders", "id"), ("customers", "id"), ("customers", "email")])
+def test_a_retry_with_many_needed_and_many_bad_rows_writes_each_row_only_a_few_times(
+    node, postgres, bad_table, referred
+):
     shop = Shop(node, postgres)
     customers, orders = shop.customers, shop.orders
     shop.words += ["--column", f"{customers}.customer:text", *orders.on_failure, "--max-refused", 0]
+    shop.words += ["--column", f"{customers}.email:text", "--column", f"{orders}.sent_to:text"]
     shop.sink("--copy-again")
+    postgres.sql(f"ALTER TABLE {customers} ADD UNIQUE (email)")
+    postgres.sql(f"ALTER TABLE {orders} ADD FOREIGN KEY (sent_to) REFERENCES {customers} (email) {CASCADE}")
     postgres.sql(f"ALTER TABLE {customers} ADD FOREIGN KEY (customer) REFERENCES {customers} {CASCADE}")
-    needed = [{"id": f"c{number}"} for number in range(200)]
+    needed = [{"id": f"c{number}", "email": f"m{number}@example.com"} for number in range(200)]
     # The sink leaves out rows by the values in their errors only for up to 32 errors.
     orphans = [{"id": f"orphan{number}", "customer": f"nobody{number}"} for number in range(40)]
     with refusing_all(postgres, customers), refusing_all(postgres, orders):
         customers.put(*needed)
         getattr(shop, bad_table).put(*orphans)
         shop.sink()
-    orders.put(*[{"id": f"order of {customer['id']}", "customer": customer["id"]} for customer in needed])
+    referring = {"id": "customer", "email": "sent_to"}[referred]
+    orders.put(*[{"id": f"order of {customer['id']}", referring: customer[referred]} for customer in needed])
     # A sequence also counts the writes that are rolled back.
     postgres.sql(f"""
         CREATE SEQUENCE writes_{customers};
@@ -270,6 +276,51 @@ def test_a_retry_with_many_needed_and_many_bad_rows_writes_each_row_only_a_few_t
     # The 32 errors cost 33 writes of each row. A bisection for each needed row would cost over 200 more.
     [(writes,)] = postgres.sql(f"SELECT last_value FROM writes_{customers}")
     assert writes < 60 * len(needed)
+
+
+def add_deferred_trigger(postgres, table, condition, error):
+    postgres.sql(f"""
+        CREATE FUNCTION check_{table}() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN IF {condition} THEN RAISE {error}; END IF; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER is_allowed AFTER INSERT OR UPDATE ON {table}
+            DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION check_{table}()
+    """)
+
+
+def test_a_retry_notices_that_a_row_of_one_table_makes_a_row_of_another_bad(node, postgres):
+    shop = Shop(node, postgres)
+    customers, orders = shop.customers, shop.orders
+    shop.words += ["--column", f"{orders}.follows:text", *orders.on_failure]
+    shop.sink("--copy-again")
+    postgres.sql(f"ALTER TABLE {orders} ADD FOREIGN KEY (follows) REFERENCES {orders} DEFERRABLE INITIALLY DEFERRED")
+    is_barred = f"EXISTS (SELECT FROM {customers} WHERE id = NEW.customer AND item ? 'barred')"
+    add_deferred_trigger(postgres, orders, is_barred, "'order % is of a barred customer', NEW.id")
+    with refusing_all(postgres, customers), refusing_all(postgres, orders):
+        customers.put({"id": "bob", "barred": True})
+        orders.put({"id": "needed", "customer": "ann"}, {"id": "bad", "customer": "bob"})
+        shop.sink()
+    orders.put({"id": "last", "customer": "ann", "follows": "needed"})
+
+    node.run("sink", "retry", customers, orders, "--to", postgres.url, *orders.on_failure, code=1)
+    assert {item["id"] for item in postgres.items(orders)} == {"first", "needed", "last"}
+    assert shop.errors() == {"bad": "order bad is of a barred customer"}
+
+
+@pytest.mark.parametrize(("delivery", "bad_sale"), [("1", "10"), ("2", "1")])
+def test_a_retry_does_not_take_a_row_that_only_changes_the_error_for_a_needed_one(node, postgres, delivery, bad_sale):
+    table = Table(node)
+    flags = ["--column", "amount:numeric", *table.on_failure]
+    table.sink(postgres, *flags)
+    with refusing_all(postgres, table):
+        table.put({"id": delivery, "amount": 100}, {"id": bad_sale, "amount": -5000})
+        table.sink(postgres, *flags)
+    stock = f"(SELECT sum(amount) FROM {table})"
+    add_deferred_trigger(postgres, table, f"{stock} < 0", f"'the stock would be %', {stock}")
+    table.put({"id": "sale", "amount": -10})
+
+    table.retry(postgres, code=1)
+    assert {item["id"] for item in postgres.items(table)} == {delivery, "sale"}
+    assert table.failed_ids() == [bad_sale]
 
 
 def test_a_sink_that_waits_for_a_moment_is_reported_as_blocked(node, postgres, start):

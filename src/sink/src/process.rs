@@ -185,7 +185,7 @@ impl<'a> Process<'a> {
                 Ok(SessionEnd::Again) => continue,
                 Ok(SessionEnd::Refusing(why)) if self.is_retry => {
                     return Err(Error::Stopped(format!(
-                        "nothing was retried. The sink does that when it can go on: {why}"
+                        "nothing was retried, because the sink is blocked. It retries the items once it can go on: {why}"
                     )));
                 }
                 Ok(SessionEnd::Refusing(why)) => {

@@ -1,4 +1,4 @@
-//! Guesses from the text of an error which rows it is about. A trial checks each guess, so a wrong one costs only time.
+//! Guesses from the text of an error which rows it is about. A trial checks each guess.
 
 use serde_json::{Map, Value};
 
@@ -32,6 +32,13 @@ pub(super) fn has_values(change: &Change, values: &[(&str, &str)]) -> bool {
         None => false,
     };
     !values.is_empty() && values.iter().all(has_value)
+}
+
+/// Whether the item of a change has all of these values, in any attributes. A foreign key's error names the columns that refer to a
+/// missing row, and those may have other names in the missing row.
+pub(super) fn contains_values(change: &Change, values: &[(&str, &str)]) -> bool {
+    let Some(body) = &change.body else { return has_values(change, values) };
+    values.iter().all(|(_, value)| has_word(body, value))
 }
 
 /// Whether an error has each value of a key as a word of its own. The error of a trigger often names a row in that way.
