@@ -315,6 +315,49 @@ fn a_view_shows_a_commit_in_both_the_copy_and_the_damaged_files_or_in_neither() 
     });
 }
 
+/// A store whose waiting copy has a flipped bit, far from the damage of the old files.
+fn with_damaged_copy(engine: Engine, path: &Path) -> (Arc<dyn Items>, Model, Span) {
+    let (items, model) = damaged(engine, path);
+    let hole = copy_without_switch(&*items);
+    items.flush().unwrap();
+    assert!(items.repair().read_from_copy());
+    let file = largest(&path.join(format!("{engine}.1")));
+    // redb's file has unused pages, so one bit might hit no item.
+    for offset in (20_000..200_000).step_by(20_000) {
+        flip(&file, offset);
+    }
+    (items, model, hole)
+}
+
+#[test]
+fn the_old_files_take_over_a_read_that_meets_damage_in_the_copy() {
+    for reverse in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let (items, model, hole) = with_damaged_copy(Engine::Fjall, directory.path());
+        let view = items.view().unwrap();
+        let before_hole = (Bytes::new(), Some(hole.0));
+        assert_eq!(read_range(&*view, &before_hole, reverse).unwrap(), within(&model, &before_hole));
+        for (key, value) in within(&model, &before_hole) {
+            assert_eq!(view.get(&key).unwrap(), Some(value));
+        }
+        assert!(!items.repair().read_from_copy());
+    }
+}
+
+#[test]
+fn a_copy_that_was_damaged_while_it_waited_does_not_replace_the_old_files() {
+    for engine in [Engine::Fjall, Engine::Redb] {
+        let directory = tempfile::tempdir().unwrap();
+        let (items, model, hole) = with_damaged_copy(engine, directory.path());
+        let mut steps = std::iter::repeat_with(|| items.repair().salvage(&[GROUP]));
+        let last = steps.find(|step| !matches!(step, Ok(Salvaged::Partly(_)))).unwrap();
+        assert!(matches!(last, Err(Error::Corrupt { .. })), "{engine}: {last:?}");
+        let before_hole = (Bytes::new(), Some(hole.0));
+        let found = read_range(&*items.view().unwrap(), &before_hole, false).unwrap();
+        assert_eq!(found, within(&model, &before_hole), "{engine}");
+    }
+}
+
 #[test]
 fn the_files_of_a_cancelled_copy_stay_while_a_view_reads_them() {
     let directory = tempfile::tempdir().unwrap();

@@ -25,7 +25,7 @@ use super::{
     batch::{Bounds, Writes},
     disk::{Disk, DiskView, Layer, VisitSize},
     holes::Holes,
-    stitched::StitchedView,
+    stitched::{StitchedView, unless_damaged},
 };
 
 /// Noting ends once the noted keys have more bytes.
@@ -48,8 +48,9 @@ pub(super) struct Replaceable {
 }
 
 /// A successor that serves the reads outside of its holes.
+#[derive(Clone)]
 struct Stitching {
-    successor: Arc<dyn Disk>,
+    successor: Successor,
     /// Ranges of stored keys.
     holes: Arc<Holes>,
 }
@@ -60,10 +61,17 @@ struct Gate {
     noted: Mutex<Option<Noted>>,
 }
 
+#[derive(Clone)]
 struct Successor {
     disk: Arc<dyn Disk>,
-    /// Whether a write or a flush has failed there. It must then never replace the engine in use.
-    has_failed: AtomicBool,
+    /// Whether a write or a flush has failed there, or a read has met damage. It must then neither serve reads, nor replace the engine in use.
+    has_failed: Arc<AtomicBool>,
+}
+
+impl Successor {
+    fn is_sound(&self) -> bool {
+        !self.has_failed.load(Ordering::Acquire)
+    }
 }
 
 /// The keys within some bounds that were written.
@@ -86,10 +94,6 @@ impl Gate {
             noted.keys.insert(key.clone());
         }
         noting.take_if(|noted| noted.bytes > NOTED_BYTES_MAX);
-    }
-
-    fn is_successor_sound(&self) -> bool {
-        self.successor.as_ref().is_some_and(|successor| !successor.has_failed.load(Ordering::Acquire))
     }
 
     /// Does the same to the successor as was done to the engine in use.
@@ -152,11 +156,8 @@ impl Replaceable {
     /// If the successor serves reads, stores the writes so that no view sees them in only one engine. Returns the writes that are
     /// still to be stored.
     fn write_if_stitched(&self, gate: &Gate, writes: Writes) -> Result<Writes, Error> {
-        let Some(mut stitching) = self.stitching() else { return Ok(writes) };
+        let Some(_locked) = self.stitching() else { return Ok(writes) };
         gate.mirror(|successor| successor.write_at_once(writes.clone()));
-        if !gate.is_successor_sound() {
-            *stitching = None;
-        }
         self.current().write_at_once(writes)?;
         Ok(Writes::new())
     }
@@ -195,18 +196,31 @@ impl Replaceable {
 
     /// A view for readers of items. It includes the successor, if that serves reads.
     pub(crate) fn stitched_view(&self) -> Box<dyn DiskView> {
-        let locked = self.stitching();
-        let Some(Some(stitching)) = locked.as_deref() else { return self.view() };
-        let copy = EngineView::of(stitching.successor.clone());
-        Box::new(StitchedView { copy, damaged: self.view(), holes: stitching.holes.clone() })
+        let Some(locked) = self.stitching() else { return self.view() };
+        let Some(Stitching { successor, holes }) = serving(&locked) else { return self.view() };
+        Box::new(StitchedView {
+            copy: EngineView::of(successor.disk),
+            damaged: self.view(),
+            holes,
+            has_copy_failed: successor.has_failed,
+        })
     }
 
-    /// The engine that serves the reads of a stored key.
-    pub(crate) fn engine_for(&self, key: &[u8]) -> Arc<dyn Disk> {
-        match self.stitching().as_deref() {
-            Some(Some(stitching)) if !stitching.holes.contains(key) => stitching.successor.clone(),
-            _ => self.current(),
+    /// The live value at a stored key, as [`stitched_view`](Self::stitched_view) would read it.
+    pub(crate) fn stitched_get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let stitching = self.stitching().and_then(|locked| serving(&locked));
+        if let Some(Stitching { successor, holes }) = stitching
+            && !holes.contains(key)
+            && let Some(read) = unless_damaged(successor.disk.get(key), &successor.has_failed)
+        {
+            return read;
         }
+        self.current().get(key)
+    }
+
+    /// Whether the successor should serve reads, but has failed.
+    pub(crate) fn has_stitching_failed(&self) -> bool {
+        self.stitching().is_some_and(|locked| serving(&locked).is_none())
     }
 
     /// Pauses all writes until the result is dropped. `None`: writes or flushes were under way all the time. To wait in line for
@@ -227,6 +241,11 @@ impl Replaceable {
     }
 }
 
+/// The stitching, unless its successor has failed.
+fn serving(stitching: &Option<Stitching>) -> Option<Stitching> {
+    stitching.clone().filter(|stitching| stitching.successor.is_sound())
+}
+
 /// The engines while nothing writes.
 pub(super) struct Paused<'a> {
     engines: &'a Replaceable,
@@ -238,21 +257,18 @@ impl Paused<'_> {
     pub(crate) fn set_successor(&mut self, disk: Option<Arc<dyn Disk>>) {
         self.engines.set_stitching(None);
         self.engines.has_successor.store(disk.is_some(), Ordering::Release);
-        self.gate.successor = disk.map(|disk| Successor { disk, has_failed: AtomicBool::new(false) });
+        self.gate.successor = disk.map(|disk| Successor { disk, has_failed: Arc::default() });
     }
 
-    /// Whether the successor has got every write and every flush.
+    /// Whether the successor has got every write and every flush, and no read has met damage there.
     pub(crate) fn is_successor_sound(&self) -> bool {
-        self.gate.is_successor_sound()
+        self.gate.successor.as_ref().is_some_and(Successor::is_sound)
     }
 
-    /// Lets the successor serve the reads outside of some ranges of stored keys. It must have all items there. A successor that
-    /// has missed a write serves nothing.
+    /// Lets the successor serve the reads outside of some ranges of stored keys. It must have all items there.
     pub(crate) fn stitch(&mut self, holes: Holes) {
-        let sound = self.gate.successor.as_ref().filter(|_| self.is_successor_sound());
-        let stitching =
-            sound.map(|successor| Stitching { successor: successor.disk.clone(), holes: holes.into() });
-        self.engines.set_stitching(stitching);
+        let successor = self.gate.successor.clone().expect("only a successor is stitched to the engine");
+        self.engines.set_stitching(Some(Stitching { successor, holes: holes.into() }));
     }
 
     /// Begins to note the keys within some bounds that are written. Forgets what was noted before.

@@ -3,10 +3,15 @@
 //! A damaged block makes reads fail over all keys that it spans, also over those of partitions that have lost nothing. The copy can
 //! serve those partitions. But if some items have no good copy, the copy must not replace the damaged engine: within a hole, only the
 //! damaged engine can still read the surviving items by their keys.
+//!
+//! The copy lies on the same bad disk. If a read meets damage there, the damaged engine takes that read over, and the copy is marked as failed.
 
 use std::{
     ops::{Bound, ControlFlow},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -26,6 +31,19 @@ pub(super) struct StitchedView {
     pub damaged: Box<dyn DiskView>,
     /// The holes of the copy, as ranges of stored keys.
     pub holes: Arc<Holes>,
+    pub has_copy_failed: Arc<AtomicBool>,
+}
+
+/// Returns the result of a read of the copy. `None`: the copy is damaged, and is now marked as failed.
+pub(super) fn unless_damaged<T>(
+    read: Result<T, Error>,
+    has_copy_failed: &AtomicBool,
+) -> Option<Result<T, Error>> {
+    let Err(error @ Error::Corrupt { .. }) = &read else { return Some(read) };
+    if !has_copy_failed.swap(true, Ordering::AcqRel) {
+        tracing::warn!(error = error as &dyn std::error::Error, "the item store's new files are damaged");
+    }
+    None
 }
 
 /// The engine that serves a part of a range.
@@ -35,9 +53,31 @@ enum Source {
     Damaged,
 }
 
+impl StitchedView {
+    /// Visits a range that lies outside of the holes.
+    fn walk_copy(&self, mut bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
+        // No stored key is empty.
+        let mut last_key = Vec::new();
+        let read = self.copy.range(bounds.clone(), reverse, &mut |key, value| {
+            key.clone_into(&mut last_key);
+            visit(key, value)
+        });
+        unless_damaged(read, &self.has_copy_failed).unwrap_or_else(|| {
+            if !last_key.is_empty() {
+                let start = if reverse { &mut bounds.1 } else { &mut bounds.0 };
+                *start = Bound::Excluded(last_key.into());
+            }
+            self.damaged.range(bounds, reverse, visit)
+        })
+    }
+}
+
 impl DiskView for StitchedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        if self.holes.contains(key) { self.damaged.get(key) } else { self.copy.get(key) }
+        if self.holes.contains(key) {
+            return self.damaged.get(key);
+        }
+        unless_damaged(self.copy.get(key), &self.has_copy_failed).unwrap_or_else(|| self.damaged.get(key))
     }
 
     fn walk(&self, bounds: Bounds, reverse: bool, visit: &mut Visit<'_>) -> Result<(), Error> {
@@ -46,15 +86,15 @@ impl DiskView for StitchedView {
             parts.reverse();
         }
         for (source, part) in parts {
-            let engine = match source {
-                Source::Copy => &self.copy,
-                Source::Damaged => &self.damaged,
-            };
             let mut flow = ControlFlow::Continue(());
-            engine.range(part, reverse, &mut |key, value| {
+            let mut visit_part = |key: &[u8], value: &[u8]| {
                 flow = visit(key, value);
                 flow
-            })?;
+            };
+            match source {
+                Source::Copy => self.walk_copy(part, reverse, &mut visit_part)?,
+                Source::Damaged => self.damaged.range(part, reverse, &mut visit_part)?,
+            }
             if flow.is_break() {
                 break;
             }

@@ -14,6 +14,7 @@ mod vector_cache;
 mod vector_view;
 #[cfg(test)]
 mod vector_view_test;
+mod verification;
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -327,8 +328,7 @@ impl View for Store {
         if hidden.holes().contains(key) {
             return Err(in_hole());
         }
-        let stored_key = keys::item(key);
-        self.damage.over_read(Some(key), self.disk.engine_for(&stored_key).get(&stored_key))
+        self.damage.over_read(Some(key), self.disk.stitched_get(&keys::item(key)))
     }
 
     fn range(

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     Error, FileId, ItemPage, Items, ItemsView, Repair, Salvaged, Trouble, VerifiedFile,
     batch::{Bounds, Writes},
+    error::catch_damage,
     hidden::KeyRange,
     holes::{Holes, next_key},
     keys,
@@ -165,10 +166,20 @@ impl Repair for Store {
         }
     }
 
-    fn read_from_copy(&self) {
-        if let Some(salvage) = self.running_salvage().as_mut() {
-            salvage.serve_reads(self);
-        }
+    fn read_from_copy(&self) -> bool {
+        let mut slot = self.running_salvage();
+        let Some(salvage) = slot.as_mut() else { return true };
+        salvage.serve_reads(self);
+        !self.disk.has_stitching_failed() && salvage.successor().trouble() != Some(Trouble::Damaged)
+    }
+
+    fn can_replace(&self, ranges: &[Span]) -> bool {
+        // An import lists the keys in the same way, to delete them.
+        let can_list = |range: &Span| {
+            let list = || self.disk.view().sizes(bounds_of(range), &mut |_, _| ControlFlow::Continue(()));
+            catch_damage("list keys", list).is_ok()
+        };
+        self.trouble().is_none() && !self.hides(ranges) && ranges.iter().all(can_list)
     }
 
     fn cancel_salvage(&self) {

@@ -16,6 +16,7 @@ use watertable_core::model::id::GroupId;
 use super::{
     Store, StoreView, holes_writes,
     probe::{WholeEngine, end_of_damage},
+    verification::Verification,
 };
 use crate::{
     Error, Salvaged,
@@ -40,6 +41,8 @@ pub(super) struct Salvage {
     holes: Vec<KeyRange>,
     /// The holes as of the last time that the successor was given reads. `None`: it serves no reads.
     stitched_holes: Option<Vec<KeyRange>>,
+    /// What must be read again before the switch. Only a successor that has waited needs that.
+    verification: Verification,
     unflushed_bytes: usize,
 }
 
@@ -61,6 +64,7 @@ impl Salvage {
             stage: Stage::Created,
             holes: Vec::new(),
             stitched_holes: None,
+            verification: Verification::Done,
             unflushed_bytes: 0,
         })
     }
@@ -82,6 +86,7 @@ impl Salvage {
 
     /// See [`Repair::read_from_copy`](crate::Repair::read_from_copy).
     pub(super) fn serve_reads(&mut self, store: &Store) {
+        self.verification = Verification::Files(None);
         if self.final_holes().is_none() || self.stitched_holes.as_ref() == Some(&self.holes) {
             return;
         }
@@ -118,7 +123,12 @@ impl Salvage {
             }
             Stage::States => self.copy_states(store, groups)?,
             Stage::Items(from) => return self.copy_items(store, from.clone()).map(Salvaged::Partly),
-            Stage::Complete => return self.finish(store, successors),
+            Stage::Complete => {
+                return match self.verification.step(&*self.successor)? {
+                    Some(bytes) => Ok(Salvaged::Partly(bytes)),
+                    None => self.finish(store, successors),
+                };
+            }
         }
         Ok(Salvaged::Partly(0))
     }
@@ -201,7 +211,7 @@ impl Salvage {
         let mut hidden = store.hide();
         let Some(mut paused) = store.disk.pause() else { return Ok(Salvaged::Partly(0)) };
         if !paused.is_successor_sound() {
-            let source = std::io::Error::other("a write to the new files has failed");
+            let source = std::io::Error::other("a write to the new files has failed, or they are damaged");
             return Err(Error::Io { doing: "switch to new files", source });
         }
         let holes = hidden.holes().with(&self.holes);
