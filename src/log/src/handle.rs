@@ -378,6 +378,25 @@ impl Log {
             .inspect_err(|error| shared.damage.note(error))
     }
 
+    /// Like [`read`](Self::read), but if a later entry is damaged, returns some of the entries before it. Fails on damage only if the
+    /// first entry cannot be read.
+    pub fn read_before_damage(
+        &self,
+        group: GroupId,
+        from_index: u64,
+        mut to_index: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<(Position, Bytes)>, Error> {
+        loop {
+            let read = self.read(group, from_index, to_index, bytes_max);
+            let has_several = to_index.saturating_sub(from_index) > 1;
+            if !has_several || !read.as_ref().is_err_and(Error::is_unreadable) {
+                return read;
+            }
+            to_index = from_index.midpoint(to_index);
+        }
+    }
+
     /// Whether a read from `index` on needs no disk: the entry is in the tail, or behind the last one.
     pub fn is_in_tail(&self, group: GroupId, index: u64) -> bool {
         self.0.shared.cell(group).is_none_or(|cell| {

@@ -234,6 +234,21 @@ fn a_failed_read_makes_its_segment_suspect_and_names_the_group_once_inspected() 
 }
 
 #[test]
+fn all_entries_before_a_damaged_one_can_be_read() {
+    let disk = MemoryFiles::new();
+    let log = filled(&disk, small());
+    disk.flip(&segments(&disk, "plain")[0], 3000).unwrap();
+    let first_index = log.state(G).unwrap().first_index;
+    let mut next = first_index;
+    while let Ok(entries) = log.read_before_damage(G, next, first_index + 1000, usize::MAX) {
+        next = entries.last().unwrap().0.index + 1;
+    }
+    let [sequence] = log.suspect_segments()[..] else { panic!("one segment is suspect") };
+    assert!(next > first_index);
+    assert_eq!(next, log.inspect(sequence).unreadable[0].indexes.start);
+}
+
+#[test]
 fn a_damaged_last_write_is_remembered_until_the_group_has_it_again() {
     let disk = MemoryFiles::new();
     filled(&disk, small()).close();

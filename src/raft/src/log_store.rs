@@ -37,6 +37,8 @@ const READ_BYTES: usize = 2 * 1024 * 1024;
 /// read is the end of the group.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 const REPAIR_PAUSE: Duration = Duration::from_millis(100);
+/// For how long one read for a follower waits. openraft cannot trim the log or end its leadership meanwhile.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Saves the votes again that were lost with the end of the log. No group may have started yet. Errors: the disk is full.
 pub async fn restore_lost_votes(log: &Log) -> io::Result<()> {
@@ -185,6 +187,21 @@ impl LogStore {
         self.submit_and_wait(|log, done| log.trim(group, at, done)).await
     }
 
+    /// Trims the log up to a committed entry above its floor, which this log may lack. The group must not be running.
+    ///
+    /// Later entries stay, because a majority may rely on them. They go only if this log has another entry at that index: they
+    /// can then never be committed.
+    pub async fn skip_to_committed(&self, committed: Position) -> io::Result<()> {
+        let LogReader { log, group, .. } = &self.reader;
+        let term_of = |index| log.term_of(*group, index).map_err(io::Error::other);
+        if term_of(committed.index)?.is_some_and(|term| term != committed.term) {
+            let before = committed.index - 1;
+            let kept = term_of(before)?.map(|term| Position::new(term, before));
+            self.submit_and_wait(|log, done| log.truncate(*group, kept, done)).await?;
+        }
+        self.submit_and_wait(|log, done| log.trim(*group, committed, done)).await
+    }
+
     /// Submits work to the log, which blocks while its queue is full.
     fn submit<'a, T>(&'a self, work: impl FnOnce(&'a Log) -> T) -> T {
         let log = &self.reader.log;
@@ -213,11 +230,17 @@ impl RaftLogReader<TypeConfig> for LogReader {
         {
             return self.read_for_id(index);
         }
-        self.read_patiently(range, usize::MAX).await
+        self.read_patiently(range, usize::MAX, REPAIR_TIMEOUT).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read_patiently((Bound::Included(start), Bound::Excluded(end)), READ_BYTES).await
+        let range = (Bound::Included(start), Bound::Excluded(end));
+        match self.read_patiently(range, READ_BYTES, REPLICATION_TIMEOUT).await {
+            // Only replication reads in this way. An error would stop the node, although only one follower lacks the entries.
+            // Without entries, openraft sends a heartbeat, and asks again.
+            Err(error) if is_unreadable(&error) => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -249,12 +272,12 @@ impl LogReader {
         &self,
         range: (Bound<u64>, Bound<u64>),
         bytes_max: usize,
+        timeout: Duration,
     ) -> io::Result<Vec<Entry>> {
         let mut waited = Duration::ZERO;
         loop {
             match self.read(range, bytes_max) {
-                Err(error)
-                    if is_unreadable(&error) && waited < REPAIR_TIMEOUT && !self.log.is_beyond_repair() => {}
+                Err(error) if is_unreadable(&error) && waited < timeout && !self.log.is_beyond_repair() => {}
                 result => return result,
             }
             tokio::time::sleep(REPAIR_PAUSE).await;
@@ -288,7 +311,7 @@ impl LogReader {
         let mut entries = Vec::new();
         let (mut next, mut bytes_left) = (from, bytes_max);
         while next < end {
-            let read = || self.log.read(self.group, next, end, bytes_left);
+            let read = || self.log.read_before_damage(self.group, next, end, bytes_left);
             let read = if self.log.is_in_tail(self.group, next) { read() } else { aside(read) };
             let read = read.map_err(io::Error::other)?;
             if read.is_empty() {

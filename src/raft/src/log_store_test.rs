@@ -170,3 +170,21 @@ async fn a_log_has_not_begun_if_its_sync_failed() {
     assert!(begin(2, at).await.is_err());
     assert!(begin(2, at).await.is_err(), "a retry fails, too");
 }
+
+#[tokio::test]
+async fn skipping_to_a_committed_entry_keeps_the_later_entries_unless_they_conflict() {
+    let last_after_skip = async |committed: Position| {
+        let options = Options { segment_bytes: 1 << 20, writing: Writing::Inline, ..Options::default() };
+        let log = Log::open(Arc::new(MemoryFiles::new()), "/log", options).expect("a log");
+        let store = LogStore::new(log.clone(), GroupId(1));
+        let entry = |index| (Position::new(1, index), encode_entry(&EntryPayload::Blank));
+        let append = |log: &Log, done| log.append(GroupId(1), (0..=5).map(entry).collect(), done);
+        store.submit_and_wait(append).await.expect("they are stored");
+        store.skip_to_committed(committed).await.expect("it is trimmed");
+        assert_eq!(log.state(GroupId(1)).and_then(|state| state.floor), Some(committed));
+        store.last_index()
+    };
+    assert_eq!(last_after_skip(Position::new(1, 3)).await, 5);
+    assert_eq!(last_after_skip(Position::new(2, 3)).await, 3);
+    assert_eq!(last_after_skip(Position::new(2, 9)).await, 9);
+}
