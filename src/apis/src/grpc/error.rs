@@ -85,7 +85,6 @@ pub(super) fn of(status: &Status) -> Error {
         (Code::Unavailable, _) => Error::Unavailable(message.trim_start_matches("unavailable: ").to_owned()),
         (Code::ResourceExhausted, _) => Error::Overloaded,
         (Code::Aborted, _) => Error::Unknown,
-        (Code::Internal, _) if message == Error::OnlyReplicaDamaged.to_string() => Error::OnlyReplicaDamaged,
         _ => Error::internal("a call within the node failed", status),
     }
 }

@@ -80,7 +80,7 @@ fn of_log(name: &str, report: &NodeReport, tables: Option<String>, is_alone: boo
     let text = format!(
         "The log of {name} is damaged, and could not be repaired so far: some records may be unreadable.{affected}"
     );
-    let advice = "Start the other nodes, if there are any. The node's log says what is missing. See \"Corruption\" in docs/recovery.md.";
+    let advice = "Start the other nodes, if there are any. The node's log says what is missing. See \"Log entries that no replica has\" in docs/recovery.md.";
     Some(finding(Severity::Critical, text, advice))
 }
 

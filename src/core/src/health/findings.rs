@@ -249,6 +249,13 @@ impl Describer<'_> {
                     let text = format!("{name} is alive, but has not reported its status yet.");
                     findings.push(finding(Severity::Note, text, "Ask again in a moment."));
                 }
+                Some(condition) if condition.is_full && condition.repair.is_starved => {
+                    let text =
+                        format!("{name} takes no writes, because its damaged item store can store no more.");
+                    let advice = "Clients are told that the disk is full. Writes resume when the store is repaired: see \
+                                  \"Damaged items that no other replica has\" in docs/recovery.md.";
+                    findings.push(finding(Severity::Critical, text, advice));
+                }
                 Some(condition) if condition.is_full => {
                     let text = format!("The disk of {name} is full: it takes no writes.");
                     let advice = "Delete tables, discard the records that streams still keep of them \

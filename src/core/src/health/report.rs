@@ -60,6 +60,9 @@ pub struct RepairReport {
     /// How much more free disk space the repair of its item store needs before it can begin.
     #[serde(default)]
     pub missing_bytes: u64,
+    /// Whether it refuses writes because the damaged files of its item store take no more.
+    #[serde(default)]
+    pub is_starved: bool,
     /// The partitions of which the repair of its item store has not found all items so far.
     #[serde(default)]
     pub lacking_items: BTreeSet<GroupId>,

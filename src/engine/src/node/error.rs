@@ -280,3 +280,16 @@ impl From<catalog::Refusal> for Error {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use watertable_core::model::format;
+
+    use super::*;
+
+    #[test]
+    fn another_node_gets_the_damage_of_an_only_replica_as_an_error_that_all_versions_know() {
+        let sent = format::encode(&Error::OnlyReplicaDamaged);
+        assert_eq!(format::decode::<Error>(&sent).unwrap(), Error::Internal);
+    }
+}

@@ -218,8 +218,8 @@ impl Reconciler {
         match launch {
             Launch::NeedsItems => self.add_job([group].into(), launch::rebuild(self.node.clone(), group)),
             Launch::NeedsEntries { damaged_at } => {
-                let waiting = unapplied::wait_for_repair(self.node.log().clone(), group, damaged_at);
-                self.add_job([group].into(), waiting);
+                let attempt = unapplied::get_past_damage(self.node.clone(), partition.clone(), damaged_at);
+                self.add_job([group].into(), attempt);
             }
             Launch::Started | Launch::Later => {}
         }

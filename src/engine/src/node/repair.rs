@@ -21,9 +21,10 @@ mod items;
 pub(super) mod overlap;
 mod quarantine;
 pub(super) mod refill;
+mod uncounted;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -62,9 +63,23 @@ struct State {
     log_failures: u32,
     /// How much free space the last attempt to copy the item store has lacked.
     missing_bytes: u64,
-    /// The partitions for which the last attempt has not found all items.
-    lacking_items: BTreeSet<GroupId>,
+    /// The partitions for which the last attempt has not found all items, each with the number of such attempts in a row.
+    lacking_items: BTreeMap<GroupId, u32>,
     stuck_followers: BTreeSet<(GroupId, NodeId)>,
+}
+
+impl State {
+    /// Takes the partitions for which an attempt has not found all items.
+    fn note_lacking_items(&mut self, groups: BTreeSet<GroupId>) {
+        let attempts = |group| self.lacking_items.get(&group).map_or(1, |earlier| earlier.saturating_add(1));
+        self.lacking_items = groups.into_iter().map(|group| (group, attempts(group))).collect();
+    }
+
+    /// Single attempts also fail for a partition that has lost nothing, for example while the store is busy.
+    fn lastingly_lacking_items(&self) -> BTreeSet<GroupId> {
+        let lasting = self.lacking_items.iter().filter(|(_, attempts)| **attempts >= FAILURES_MAX);
+        lasting.map(|(group, _)| *group).collect()
+    }
 }
 
 impl Repairs {
@@ -80,10 +95,12 @@ pub(super) fn report(node: &Node) -> RepairReport {
     let lost_groups = node.log().lost_votes().into_iter().map(|(group, _)| group);
     let lost_ends = lost_groups.filter(|group| node.log().lost_end(*group).is_some()).collect();
     let with_hidden_calls = node.replicas_where(|replica| replica.calls.are_some_hidden());
+    let is_starved = node.items().repair().has_damaged_files() && items::is_starved(node);
     let lacking_entries = node.log().damaged_groups();
     let state = node.shared.repairs.state();
     RepairReport {
-        lacking_items: state.lacking_items.clone(),
+        lacking_items: state.lastingly_lacking_items(),
+        is_starved,
         lacking_entries,
         hidden_calls: with_hidden_calls.iter().map(|replica| replica.group.id()).collect(),
         missing_bytes: state.missing_bytes,
@@ -99,6 +116,22 @@ pub(super) fn report(node: &Node) -> RepairReport {
 pub(crate) fn is_repair_stuck(node: &Node) -> bool {
     let state = node.shared.repairs.state();
     state.item_failures.max(state.log_failures) >= FAILURES_MAX
+}
+
+/// Whether the item store has damaged files that a snapshot of a partition must not meet.
+///
+/// Replacing items reads them. If that met the damage, the node would stop after every start. So snapshots wait for the repair. If
+/// the repair is stuck, partitions that are clear of the damage wait no longer, because they would otherwise lose this replica for good.
+pub(super) async fn is_damage_in_the_way(node: &Node, group: GroupId) -> bool {
+    if !node.items().repair().has_damaged_files() {
+        return false;
+    }
+    let catalog = node.catalog();
+    let Some(partition) = catalog.partitions.get(&group).filter(|_| is_item_repair_stuck(node)) else {
+        return true;
+    };
+    let ranges = all_ranges(partition.table, partition.range);
+    items::on_store(node, move |store| Ok(store.can_replace(&ranges))).await != Ok(true)
 }
 
 fn is_item_repair_stuck(node: &Node) -> bool {
@@ -229,7 +262,7 @@ async fn attend_to_log_end(node: &Node) {
 }
 
 /// The other nodes that have a partition's data, and are up.
-fn donors(node: &Node, group: GroupId) -> Vec<NodeId> {
+pub(super) fn donors(node: &Node, group: GroupId) -> Vec<NodeId> {
     let catalog = node.catalog();
     let holders = match catalog.partitions.get(&group) {
         Some(partition) => partition.holders().to_vec(),
@@ -242,6 +275,17 @@ fn donors(node: &Node, group: GroupId) -> Vec<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_is_named_only_after_many_failed_attempts_in_a_row() {
+        let mut state = State::default();
+        for attempt in 0..FAILURES_MAX {
+            assert_eq!(state.lastingly_lacking_items(), BTreeSet::new());
+            let is_busy = attempt != 3;
+            state.note_lacking_items([GroupId(1)].into_iter().chain(is_busy.then_some(GroupId(2))).collect());
+        }
+        assert_eq!(state.lastingly_lacking_items(), [GroupId(1)].into());
+    }
 
     #[test]
     fn ranges_that_only_touch_have_nothing_in_common() {

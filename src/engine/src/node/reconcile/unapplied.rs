@@ -1,12 +1,22 @@
 //! Keeps a replica from starting while damage of the log hides entries that the replica has yet to apply.
 //!
 //! openraft reads those entries when a group starts. The start would wait for their repair, and so hold up the node's other replicas.
+//! If the other replicas have trimmed the entries, no repair will come. The replica then takes a snapshot in their place.
 
-use std::{ops::ControlFlow, time::Duration};
+use std::{io, ops::ControlFlow, time::Duration};
 
-use watertable_core::model::id::{GroupId, Position};
+use watertable_core::{
+    catalog::Partition,
+    model::id::{GroupId, NodeId, Position},
+};
 use watertable_log::Log;
+use watertable_raft::{LogStore, PartitionMachine};
 use watertable_storage::aside;
+
+use crate::node::{
+    Node,
+    repair::{donors, entries::has_trimmed},
+};
 
 /// The size of one read.
 const READ_BYTES: usize = 1024 * 1024;
@@ -29,11 +39,46 @@ pub(super) fn find_damage(log: &Log, group: GroupId, applied: Option<Position>) 
     })
 }
 
+/// Makes one attempt to get past the damage. Returns whether that has succeeded.
+pub(super) async fn get_past_damage(node: Node, partition: Partition, damaged_at: u64) -> bool {
+    let group = partition.group;
+    if wait_for_repair(node.log(), group, damaged_at).await {
+        return true;
+    }
+    for donor in donors(&node, group) {
+        if !has_trimmed(&node, donor, group, damaged_at).await {
+            continue;
+        }
+        match take_snapshot(&node, &partition, donor, damaged_at).await {
+            Ok(()) => return true,
+            Err(error) => {
+                tracing::warn!(group = group.0, %error, "could not replace damaged entries by a snapshot; retrying")
+            }
+        }
+    }
+    false
+}
+
+/// Trims the log as far as the donor has, and takes the donor's items.
+async fn take_snapshot(node: &Node, partition: &Partition, donor: NodeId, damaged_at: u64) -> io::Result<()> {
+    let Partition { group, table, range, .. } = *partition;
+    // This has the transfer obey the rate of moves, and the status show it.
+    node.shared.lost.insert(group);
+    let _turn = node.shared.lost.turn().await;
+    let spool = node.pull_snapshot(group, donor).await?;
+    let floor = spool.header.at.filter(|floor| floor.index >= damaged_at);
+    let floor = floor.ok_or_else(|| io::Error::other("the snapshot is too old"))?;
+    // From here on, the replica counts as one that has lost its items. So a failure or a crash only leads to another rebuild.
+    LogStore::new(node.log().clone(), group).skip_to_committed(floor).await?;
+    let mut machine = PartitionMachine::open(group, table, range, node.items().clone(), node.log().clone())?;
+    machine.rebuild(&spool).map(drop)
+}
+
 /// Waits some seconds at most. Returns whether the entries from an index on can be read by then.
-pub(super) async fn wait_for_repair(log: Log, group: GroupId, damaged_at: u64) -> bool {
+async fn wait_for_repair(log: &Log, group: GroupId, damaged_at: u64) -> bool {
     for _ in 0..READS_MAX {
         tokio::time::sleep(READ_PAUSE).await;
-        let read = aside(|| read_some(&log, group, damaged_at));
+        let read = aside(|| read_some(log, group, damaged_at));
         if read != ControlFlow::Break(Some(damaged_at)) {
             return true;
         }

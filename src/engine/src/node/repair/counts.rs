@@ -107,9 +107,7 @@ impl Proof {
             found += count_keys(copy, &range_of(space, partition.table, partition.range))?;
         }
         if found != expected {
-            return Err(format!(
-                "all replicas are damaged in one range, and can read only {found} of {expected} items"
-            ));
+            return Err(format!("its replicas can read only {found} of {expected} items"));
         }
         Ok(())
     }

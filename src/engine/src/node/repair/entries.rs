@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::oneshot, time::Instant};
-use watertable_core::model::id::{GroupId, Position};
+use watertable_core::model::id::{GroupId, NodeId, Position};
 use watertable_log::{self as log, Done, Erasure, Inspection, Log, Patches, Unreadable};
 
 use super::{FAILURES_MAX, FETCH_TIMEOUT, RETRY_PAUSE, donors};
@@ -30,6 +30,12 @@ pub(in crate::node) async fn execute(
         log::Error::Trimmed { .. } => Error::Trimmed,
         error => Error::unreadable_log(error),
     })
+}
+
+/// Whether another node has trimmed an entry from its log.
+pub(in crate::node) async fn has_trimmed(node: &Node, other: NodeId, group: GroupId, index: u64) -> bool {
+    let request = GetEntries { from: index, end: index + 1 };
+    node.call(other, group, request, Instant::now() + FETCH_TIMEOUT).await == Err(Error::Trimmed)
 }
 
 /// Repairs suspect segments until the node stops.

@@ -36,7 +36,7 @@ pub(super) async fn run(node: Node) {
     node.ready().await;
     let repairs = &node.shared.repairs;
     let mut attempts = Attempts::default();
-    let mut backoff = Backoff::default();
+    let mut backoff = Backoff::new();
     loop {
         repairs.items_due.notified().await;
         let Err(reason) = repair(&node, &mut attempts, &mut backoff).await else {
@@ -59,9 +59,10 @@ async fn repair(node: &Node, attempts: &mut Attempts, backoff: &mut Backoff) -> 
     if node.items().repair().has_damaged_files() {
         if coming_holes(node).await?.is_none() {
             try_to_copy(node, attempts).await?;
+            *backoff = Backoff::new();
         }
         if let Err(reason) = prepare_switch(node, backoff).await {
-            keep_waiting_copy(node, attempts).await?;
+            keep_waiting_copy(node).await?;
             return Err(reason);
         }
         switch_to_new_files(node).await?;
@@ -119,7 +120,7 @@ fn missing_bytes(node: &Node) -> u64 {
 
 /// Whether the damaged files take no more writes, so that those pile up in memory. A B-tree must read a page to write to it, and an
 /// LSM tree must merge its tables.
-fn is_starved(node: &Node) -> bool {
+pub(super) fn is_starved(node: &Node) -> bool {
     node.items().trouble().is_some() && node.items().is_behind()
 }
 
@@ -161,24 +162,23 @@ async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String
     overlap::secure_holes(node, &holes, backoff).await
 }
 
-/// A copy that cannot be put in use still serves the partitions that have lost nothing, unless the node needs its disk space.
-async fn keep_waiting_copy(node: &Node, attempts: &mut Attempts) -> Result<(), String> {
-    if is_item_repair_stuck(node) && node.log().is_full() {
-        // The next copy would fill the disk again, so it comes only after the long pause.
-        attempts.failed = Some((SALVAGES_MAX, Instant::now()));
-        return cancel(node).await;
-    }
-    let serve = |store: &dyn Repair| {
-        store.read_from_copy();
-        Ok(())
-    };
-    on_store(node, serve).await
+/// A copy that cannot be put in use still serves the partitions that have lost nothing. The copy is cancelled if it has failed, or if
+/// the node needs its disk space. The next attempt makes a new one, if there is room.
+async fn keep_waiting_copy(node: &Node) -> Result<(), String> {
+    let needs_space = is_item_repair_stuck(node) && node.log().free_bytes() < SPARE_BYTES;
+    let is_sound = on_store(node, |store| Ok(store.read_from_copy())).await?;
+    if needs_space || !is_sound { cancel(node).await } else { Ok(()) }
 }
 
 async fn switch_to_new_files(node: &Node) -> Result<(), String> {
-    while step(node).await? != Salvaged::Wholly {
-        // A flush was under way. Each try holds up reads for a moment.
-        tokio::time::sleep(SWITCH_PAUSE).await;
+    loop {
+        match step(node).await? {
+            Salvaged::Wholly => break,
+            // A flush was under way. Each try holds up reads for a moment.
+            Salvaged::Partly(0) => tokio::time::sleep(SWITCH_PAUSE).await,
+            Salvaged::Partly(_) if is_starved(node) => {}
+            Salvaged::Partly(verified_bytes) => node.shared.throttle.admit(verified_bytes).await,
+        }
     }
     node.shared.repairs.state().item_failures = 0;
     tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");

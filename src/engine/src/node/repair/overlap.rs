@@ -8,7 +8,7 @@
 //!
 //! - A partition counts its items, its locks and the entries of its local and vector indexes. The copy must have exactly so many (`counts`).
 //! - The other spaces have no count. There, every replica must have sent what it can read. That is no evidence if there is only
-//!   one replica, so such a replica's holes stay in those spaces.
+//!   one replica, so such a replica's holes stay in those spaces, unless nothing needs the hidden keys (`uncounted`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ use super::{
     items::on_store,
     parts_in,
     refill::{self, NoPage, PAGE_BYTES, Page, STORE_CHANGED},
-    wake_everywhere,
+    uncounted, wake_everywhere,
 };
 use crate::node::{
     Error, Node, Replica,
@@ -78,8 +78,11 @@ impl GetReadableItems {
 }
 
 /// Spaces out the attempts after a copy was incomplete, because each attempt reads a whole partition.
-#[derive(Default)]
-pub(super) struct Backoff(BTreeMap<(GroupId, Space), Pause>);
+pub(super) struct Backoff {
+    /// When the copy was complete.
+    copied_at: Instant,
+    pauses: BTreeMap<(GroupId, Space), Pause>,
+}
 
 struct Pause {
     since: Instant,
@@ -88,16 +91,22 @@ struct Pause {
 }
 
 impl Backoff {
+    /// For a copy that is complete as of now.
+    pub(super) fn new() -> Self {
+        Self { copied_at: Instant::now(), pauses: BTreeMap::new() }
+    }
+
     /// Errors: the reason of a pause that still lasts.
     fn check(&self, group: GroupId, space: Space) -> Result<(), String> {
-        let lasting = self.0.get(&(group, space)).filter(|pause| pause.since.elapsed() < pause.length);
+        let lasting = self.pauses.get(&(group, space)).filter(|pause| pause.since.elapsed() < pause.length);
         lasting.map_or(Ok(()), |pause| Err(pause.reason.clone()))
     }
 
     fn on_incomplete(&mut self, group: GroupId, space: Space, reason: &str) {
-        let previous = self.0.get(&(group, space));
+        let previous = self.pauses.get(&(group, space));
         let length = previous.map_or(RETRY_PAUSE, |pause| PAUSE_MAX.min(pause.length * 2));
-        self.0.insert((group, space), Pause { since: Instant::now(), length, reason: reason.to_owned() });
+        self.pauses
+            .insert((group, space), Pause { since: Instant::now(), length, reason: reason.to_owned() });
     }
 }
 
@@ -139,8 +148,8 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
             }
         }
     }
-    backoff.0.retain(|(group, _), _| lacking.contains(group));
-    node.shared.repairs.state().lacking_items = lacking;
+    backoff.pauses.retain(|(group, _), _| lacking.contains(group));
+    node.shared.repairs.state().note_lacking_items(lacking);
     first_reason.map_or(Ok(()), Err)
 }
 
@@ -171,7 +180,8 @@ async fn secure_space(
             return Err(Failure::NoDonor(reason));
         }
     } else if !is_counted(space) {
-        return Err(Failure::Incomplete(format!("no count can prove that its space {space:?} is complete")));
+        let copy_age = backoff.copied_at.elapsed();
+        uncounted::check_unneeded(node, owner, space, copy_age).await.map_err(Failure::Incomplete)?;
     }
     filled.extend(fill(node, owner, space, holes, backoff).await.map_err(Failure::Incomplete)?);
     Ok(())

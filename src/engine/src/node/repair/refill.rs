@@ -184,7 +184,7 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
             }
         }
     }
-    node.shared.repairs.state().lacking_items = lacking;
+    node.shared.repairs.state().note_lacking_items(lacking);
     result
 }
 

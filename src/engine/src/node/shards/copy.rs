@@ -25,6 +25,7 @@ use watertable_wire::rpc::wire::peer::{OfferSnapshotRequest, PullSnapshotRequest
 
 use crate::node::{
     Error, Node,
+    repair::is_damage_in_the_way,
     replica::handle::Replica,
     routing::{
         partition::{PartitionRequest, ReadFrom},
@@ -121,8 +122,7 @@ impl Node {
 
     pub(crate) async fn pull_snapshot(&self, group: GroupId, from: NodeId) -> io::Result<Spool> {
         let shared = &self.shared;
-        // Replacing items reads them. If that met the damage, the node would stop after every start.
-        if group != GroupId::CATALOG && shared.items.repair().has_damaged_files() {
+        if group != GroupId::CATALOG && is_damage_in_the_way(self, group).await {
             return Err(io::Error::other("the item store is damaged"));
         }
         let directory = shared.data.join(SPOOL_DIRECTORY);

@@ -314,7 +314,7 @@ impl Node {
             log.read(group, from, end, READ_BYTES)
         } else {
             let log = log.clone();
-            self.run_blocking(move || log.read(group, from, end, READ_BYTES)).await?
+            self.run_blocking(move || log.read_before_damage(group, from, end, READ_BYTES)).await?
         };
         read.map_err(|error| match error {
             log::Error::Trimmed { .. } => Error::Trimmed,
