@@ -110,6 +110,7 @@ def test_the_text_says_what_the_option_would_resolve_and_what_it_has_done(table)
 
     plan = table.node.run(*undo)
     assert "1 of these can be resolved with --by-attribute" in plan
+    assert "add --by-attribute, and name it with --keep" in plan
     assert '{"id":"corrected"}  another change has also altered ["price"]' in plan
     result = table.node.run(*undo, "--by-attribute", "--yes", code=1)
     assert '{"id":"sold"} gets back only ["price"]' in result

@@ -342,14 +342,13 @@ impl Printer {
                 let how = "can be resolved with --by-attribute: their later changes altered other attributes";
                 print_line(&format!("{:13}{count} of these {how}", ""))?;
             }
-            if outcome == UndoOutcome::Conflict
-                && self.arguments.by_attribute
-                && self.arguments.keep.is_empty()
-            {
-                print_line(&format!(
-                    "{:13}if every write sets an attribute such as updatedAt, name it with --keep",
-                    ""
-                ))?;
+            let has_other_conflicts = self.count(outcome) > self.last.resolvable_conflicts;
+            if outcome == UndoOutcome::Conflict && has_other_conflicts && self.arguments.keep.is_empty() {
+                let option = if self.arguments.by_attribute { "" } else { "add --by-attribute, and " };
+                let hint = format!(
+                    "if every write sets an attribute such as updatedAt, {option}name it with --keep"
+                );
+                print_line(&format!("{:13}{hint}", ""))?;
             }
         }
         if self.count(UndoOutcome::Restored) == 0 {
