@@ -1,27 +1,32 @@
-"""Damage of which no replica has a good copy. It must cost only its own table, and the status must name that table."""
+"""Items of which no replica has a good copy. The damage must cost only its own table, which the status names."""
 
 import contextlib
+import shutil
+import time
 
 import pytest
+from botocore.exceptions import ClientError
 from damage import (
+    PAGE_BYTES,
+    create_brief,
     damage_item,
     fill,
-    find_in_log,
     findings,
     flip_bit,
     put_all,
-    quarantined,
     random_items,
+    remove_parity,
     stop,
     stopped,
+    store_flags,
     wait_for_copies,
+    wait_for_cuts,
     wait_for_repair,
-    wait_for_witness,
-    wait_until_well,
     without_retries,
 )
 from harness.nodes import until
-from harness.served import STREAM, Served, cluster, fails
+from harness.served import STREAM, Served, cluster, fails, items
+from test_last_resorts import large_items
 from test_starts import WRITTEN
 
 
@@ -51,6 +56,11 @@ def wait_until_named(node, table):
     until("the status names the damaged table", lambda: text in findings(node)["critical"])
 
 
+def delete_for_good(node, table):
+    node.db.delete_table(TableName=table)
+    node.run("stream", "discard", table, "--yes")
+
+
 def check_whole(nodes, table, written):
     for node in nodes:
         assert node.scan(table, ConsistentRead=True) == written
@@ -75,13 +85,12 @@ def test_a_lost_block_at_the_end_of_a_file_does_not_hide_other_tables(tmp_path, 
             check_whole(nodes, "earlier", earlier)
             check_whole(nodes, "empty", later)
             check_whole(nodes, "later", later)
-            with pytest.raises(Exception, match="damaged"):
+            with pytest.raises(ClientError, match="damaged"):
                 without_retries(nodes[0]).get_item(TableName="bad", Key={"id": lost["id"]})
             # A start discards the copy that has served these reads.
             with stopped(*nodes):
                 for node in nodes:
-                    for parity in node.data.glob("items/fjall/parity/*"):
-                        parity.unlink()
+                    remove_parity(node)
             wait_until_named(nodes[0], "bad")
 
 
@@ -97,74 +106,113 @@ def test_the_store_is_repaired_once_the_damaged_table_is_gone(tmp_path, node_cou
             with fails("InternalServerError", "are damaged"):
                 without_retries(nodes[0]).scan(TableName="bad")
 
-        nodes[0].db.delete_table(TableName="bad")
-        nodes[0].run("stream", "discard", "bad", "--yes")
+        delete_for_good(nodes[0], "bad")
         for node in nodes:
             wait_for_repair(node)
         nodes[0].run("cluster", "scrub")
         check_whole(nodes, "kept", kept)
 
 
-# The log
-
-
-def test_the_status_names_a_table_whose_recent_entry_is_damaged_everywhere(tmp_path):
-    with cluster(tmp_path / "nodes") as nodes:
-        nodes[0].create(WRITTEN, TableName="other", StreamSpecification=STREAM)
-        written = random_items(20)
-        nodes[0].create(written, TableName="orders", StreamSpecification=STREAM)
-        wait_for_copies(nodes, "orders", written)
-        with stopped(*nodes):
-            for node in nodes:
-                flip_bit(*find_in_log(node, written[10]))
-
-        def critical():
-            return findings(nodes[0])["critical"]
-
-        until("the status explains the refusals", lambda: "Writes to table orders are refused" in critical())
-        until("the status names the records", lambda: "entries are of table orders." in critical())
-        assert "other" not in critical().replace("other replica", "")
-        put_all(nodes[0], "other", WRITTEN)
-
-
-def test_a_single_node_does_not_promise_a_repair_from_other_replicas(tmp_path):
+def test_a_single_node_needs_no_proof_for_the_expiry_times_of_a_table_without_time_to_live(tmp_path):
     with Served(tmp_path) as node:
-        node.create(WRITTEN, TableName="orders", StreamSpecification=STREAM)
-        stop(node)
-    flip_bit(*find_in_log(node, WRITTEN[10]))
+        kept = fill([node], "kept", 20)
+        create_brief(node, "bad")
+        time_to_live = {"Enabled": True, "AttributeName": "expires"}
+        node.db.update_time_to_live(TableName="bad", TimeToLiveSpecification=time_to_live)
+        tomorrow = {"N": str(int(time.time()) + 86400)}
+        written = [item | {"expires": tomorrow} for item in random_items(201)]
+        put_all(node, "bad", written)
+        wait_for_cuts(node, "bad")
+        # The block of the last item reaches to the table's expiry times. Those of `kept` would lie in between.
+        lose_stored_item([node], "bad", written, -1)
+        node.run("cluster", "scrub", code=1)
+        wait_until_named(node, "bad")
 
-    def status_with_damage():
-        status = node.attempt("cluster", "status").stdout
-        return "is damaged" in status and status
-
-    with node:
-        assert "other replicas" not in until("the status reports the damage", status_with_damage)
+        delete_for_good(node, "bad")
+        wait_for_repair(node)
+        check_whole([node], "kept", kept)
 
 
-def test_a_replica_that_waits_for_a_repair_of_its_log_does_not_hold_up_the_others(tmp_path):
+def test_a_waiting_copy_that_rots_does_not_cost_an_item_of_the_old_files(tmp_path):
+    with Served(tmp_path) as node:
+        kept = fill([node], "kept")
+        written = fill([node], "bad")
+        lose_stored_item([node], "bad", written, 150)
+        node.run("cluster", "scrub", code=1)
+        wait_until_named(node, "bad")
+        # The trim of a deleted table's log flushes the store, and the copy with it.
+        delete_for_good(node, node.create(WRITTEN, StreamSpecification=STREAM))
+        part = kept[100]["text"]["S"][500:520].encode()
+
+        def file_of_copy():
+            files = node.data.glob("items/fjall.1/keyspaces/1/tables/*")
+            return next((file for file in files if part in file.read_bytes()), None)
+
+        file = until("the copy is on the disk", file_of_copy)
+        flip_bit(file, file.read_bytes().index(part))
+
+        delete_for_good(node, "bad")
+        wait_for_repair(node)
+        node.run("cluster", "scrub")
+        check_whole([node], "kept", kept)
+
+
+def test_a_replica_of_another_table_catches_up_from_a_snapshot(tmp_path):
     with cluster(tmp_path / "nodes") as nodes:
-        first = nodes[0]
-        written = random_items(20)
-        first.create(written, TableName="bad", StreamSpecification=STREAM)
-        first.create(WRITTEN, TableName="later", StreamSpecification=STREAM)
-        wait_for_copies(nodes, "bad", written)
-        wait_for_copies(nodes, "later", WRITTEN)
-        for node in nodes:
-            wait_for_witness(node, WRITTEN[-1])
-        # No node has flushed the items, so each must replay the damaged entry.
-        for node in nodes:
-            node.kill()
-        for node in nodes[:2]:
-            flip_bit(*find_in_log(node, written[10]))
-            node.start()
-        for node in nodes[:2]:
-            node.wait(node.is_ready)
+        first, _, behind = nodes
+        kept = fill(nodes, "kept", 100)
+        lose_stored_item(nodes, "bad", fill(nodes, "bad", 100), 50)
+        first.run("cluster", "scrub", code=1)
+        wait_until_named(first, "bad")
+        # Parity would restore the lost item at the next start.
+        with stopped(behind):
+            remove_parity(behind)
+            newer = random_items(200)[100:]
+            put_all(first, "kept", newer)
+            wait_for_cuts(first, "kept")
+        check_whole(nodes, "kept", kept + newer)
 
-        check_whole(nodes[:2], "later", WRITTEN)
-        put_all(first, "later", WRITTEN)
-        until("the status names the table", lambda: "entries are of table bad." in findings(first)["critical"])
 
-        nodes[2].start()
-        wait_until_well(first)
-        check_whole(nodes, "bad", written)
-        assert not any(quarantined(node) for node in nodes)
+def lose_encrypted_item(node, table, id):
+    """Damages the page of an item on a stopped node, and starts the node. The pages are encrypted, so this tries them."""
+    intact = node.folder / "intact"
+    shutil.copytree(node.data / "items", intact)
+    for offset in range(PAGE_BYTES // 2, (intact / "redb/db").stat().st_size, PAGE_BYTES):
+        shutil.rmtree(node.data / "items")
+        shutil.copytree(intact, node.data / "items")
+        flip_bit(node.data / "items/redb/db", offset)
+        node.restart()
+        try:
+            without_retries(node).get_item(TableName=table, Key={"id": id})
+        except ClientError:
+            return
+        node.kill()
+    raise AssertionError("no page has the item")
+
+
+def test_an_encrypted_node_that_can_store_no_more_says_why_and_is_repaired(tmp_path):
+    with Served(tmp_path, *store_flags("encrypted", tmp_path)) as node:
+        fill([node], "first", 4)
+        # Its keys lie in the range of the page that has the first item of the next table.
+        node.create(TableName="empty")
+        fill([node], "bad", 12)
+        kept = fill([node], "kept", 12)
+        first_id = node.db.scan(TableName="bad")["Items"][0]["id"]
+        stop(node)
+        lose_encrypted_item(node, "bad", first_id)
+        wait_until_named(node, "bad")
+
+        # The damaged files cannot store this item, so all later writes pile up in memory.
+        put_all(node, "empty", items("new"))
+        client = without_retries(node)
+        with pytest.raises(ClientError, match="disk"):
+            for item in large_items(400):
+                client.put_item(TableName="kept", Item=item)
+                kept.append(item)
+        assert "its damaged item store can store no more" in findings(node)["critical"]
+        assert node.scan("empty", ConsistentRead=True) == items("new")
+
+        delete_for_good(node, "bad")
+        wait_for_repair(node)
+        put_all(node, "empty", items("new"))
+        assert node.scan("kept", ConsistentRead=True) == kept

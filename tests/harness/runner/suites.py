@@ -388,7 +388,7 @@ UNITS = [
     ),
     *parts(
         "storage",
-        ["storage", "damage", "starts", "repairs", "scrubs", "overlaps", "no_good_copy", "last_resorts", "locks"],
+        ["storage", "damage", "starts", "repairs", "scrubs", "overlaps", "no_good_copy", "lost_entries", "last_resorts", "locks"],
         tags=(WAITS,),
     ),
     *parts("power", ["disk", "writes"], programs=("cc",)),
