@@ -75,6 +75,8 @@ pub(crate) struct LogReader {
     /// The index after the last entry submitted. If the log lacks an entry below it, the disk refused that entry:
     /// reading it is an error, not the end of the log.
     submitted_end: Arc<AtomicU64>,
+    /// The index of the last entry for a follower whose damage this reader has logged.
+    reported_damage: Option<u64>,
 }
 
 impl LogStore {
@@ -83,7 +85,7 @@ impl LogStore {
         let last = log.state(group).and_then(|state| state.last).map(|last| last.index);
         let submitted_end = Arc::new(AtomicU64::new(last.map_or(0, |last| last + 1)));
         Self {
-            reader: LogReader { log, group, submitted_end },
+            reader: LogReader { log, group, submitted_end, reported_damage: None },
             durable: watch::Sender::new(last),
             backoff: Backoff::default(),
         }
@@ -238,7 +240,12 @@ impl RaftLogReader<TypeConfig> for LogReader {
         match self.read_patiently(range, READ_BYTES, REPLICATION_TIMEOUT).await {
             // Only replication reads in this way. An error would stop the node, although only one follower lacks the entries.
             // Without entries, openraft sends a heartbeat, and asks again.
-            Err(error) if is_unreadable(&error) => Ok(Vec::new()),
+            Err(error) if is_unreadable(&error) => {
+                if self.reported_damage.replace(start) != Some(start) {
+                    tracing::warn!(group = self.group.0, index = start, %error, "could not read an entry for a follower; retrying");
+                }
+                Ok(Vec::new())
+            }
             read => read,
         }
     }
