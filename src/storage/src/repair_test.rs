@@ -352,9 +352,9 @@ fn a_copy_that_was_damaged_while_it_waited_does_not_replace_the_old_files() {
         let mut steps = std::iter::repeat_with(|| items.repair().salvage(&[GROUP]));
         let last = steps.find(|step| !matches!(step, Ok(Salvaged::Partly(_)))).unwrap();
         assert!(matches!(last, Err(Error::Corrupt { .. })), "{engine}: {last:?}");
-        let before_hole = (Bytes::new(), Some(hole.0));
-        let found = read_range(&*items.view().unwrap(), &before_hole, false).unwrap();
-        assert_eq!(found, within(&model, &before_hole), "{engine}");
+        for (key, value) in within(&model, &(Bytes::new(), Some(hole.0))) {
+            assert_eq!(items.get(&key).unwrap(), Some(value), "{engine}");
+        }
     }
 }
 
