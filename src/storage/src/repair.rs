@@ -39,7 +39,7 @@ pub trait Repair {
     /// After an error the salvage is cancelled, and the store is as it was.
     fn salvage(&self, groups: &[GroupId]) -> Result<Salvaged, Error>;
 
-    /// The holes that the new files have, if a salvage has copied everything, so that its next steps put them in use.
+    /// The holes that the new files have, if a salvage has copied everything, so that its next step puts them in use.
     fn coming_holes(&self) -> Option<Vec<Span>>;
 
     /// Adds items to the coming holes of a salvage's copy. The rules of [`finish_refill`](Self::finish_refill) apply, but no hole ends.
@@ -55,10 +55,14 @@ pub trait Repair {
     fn close_coming_holes_outside(&self, owned: &[Span]);
 
     /// Lets a complete copy serve the reads outside of its coming holes, while the damaged files stay in use. Call it again after
-    /// closing holes. It does nothing if the store is too busy at the moment. The copy is verified before it is put in use.
+    /// closing holes. It does nothing if the store is too busy at the moment. The copy must then be [verified](Self::verify_copy) before it is put in use.
     ///
     /// Returns `false` if the copy has missed a write, or is damaged itself. The caller then cancels the salvage.
     fn read_from_copy(&self) -> bool;
+
+    /// Takes one short step of the verification of a copy that has waited. Returns how many bytes were read. `None`: nothing is
+    /// left to verify. After an error the salvage is cancelled.
+    fn verify_copy(&self) -> Result<Option<usize>, Error>;
 
     /// Whether an import into these ranges would stay clear of the damage, and the damaged files still take writes.
     fn can_replace(&self, ranges: &[Span]) -> bool;

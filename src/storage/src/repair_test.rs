@@ -349,9 +349,10 @@ fn a_copy_that_was_damaged_while_it_waited_does_not_replace_the_old_files() {
     for engine in [Engine::Fjall, Engine::Redb] {
         let directory = tempfile::tempdir().unwrap();
         let (items, model, hole) = with_damaged_copy(engine, directory.path());
-        let mut steps = std::iter::repeat_with(|| items.repair().salvage(&[GROUP]));
-        let last = steps.find(|step| !matches!(step, Ok(Salvaged::Partly(_)))).unwrap();
+        let mut steps = std::iter::repeat_with(|| items.repair().verify_copy());
+        let last = steps.find(|step| !matches!(step, Ok(Some(_)))).unwrap();
         assert!(matches!(last, Err(Error::Corrupt { .. })), "{engine}: {last:?}");
+        assert_eq!(items.repair().coming_holes(), None, "{engine}: the salvage is cancelled");
         for (key, value) in within(&model, &(Bytes::new(), Some(hole.0))) {
             assert_eq!(items.get(&key).unwrap(), Some(value), "{engine}");
         }

@@ -126,6 +126,10 @@ pub(super) async fn is_damage_in_the_way(node: &Node, group: GroupId) -> bool {
     if !node.items().repair().has_damaged_files() {
         return false;
     }
+    // In redb, one failed read also fails the operations beside it. So no partition is clear of the damage.
+    if node.is_encrypted() {
+        return true;
+    }
     let catalog = node.catalog();
     let Some(partition) = catalog.partitions.get(&group).filter(|_| is_item_repair_stuck(node)) else {
         return true;

@@ -173,6 +173,11 @@ impl Repair for Store {
         !self.disk.has_stitching_failed() && salvage.successor().trouble() != Some(Trouble::Damaged)
     }
 
+    fn verify_copy(&self) -> Result<Option<usize>, Error> {
+        let verified = self.running_salvage().as_mut().map_or(Ok(None), Salvage::verify);
+        verified.inspect_err(|_| self.cancel_salvage())
+    }
+
     fn can_replace(&self, ranges: &[Span]) -> bool {
         // An import lists the keys in the same way, to delete them.
         let can_list = |range: &Span| {

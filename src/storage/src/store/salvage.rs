@@ -98,6 +98,11 @@ impl Salvage {
         store.damage.failed_keys().clear();
     }
 
+    /// See [`Repair::verify_copy`](crate::Repair::verify_copy).
+    pub(super) fn verify(&mut self) -> Result<Option<usize>, Error> {
+        self.verification.step(&*self.successor)
+    }
+
     /// Ends holes whose items the successor has got from other replicas.
     pub(super) fn close_holes(&mut self, ranges: &[KeyRange]) {
         self.holes = Holes::default().with(&self.holes).without(ranges).ranges().to_vec();
@@ -123,12 +128,7 @@ impl Salvage {
             }
             Stage::States => self.copy_states(store, groups)?,
             Stage::Items(from) => return self.copy_items(store, from.clone()).map(Salvaged::Partly),
-            Stage::Complete => {
-                return match self.verification.step(&*self.successor)? {
-                    Some(bytes) => Ok(Salvaged::Partly(bytes)),
-                    None => self.finish(store, successors),
-                };
-            }
+            Stage::Complete => return self.finish(store, successors),
         }
         Ok(Salvaged::Partly(0))
     }
@@ -206,6 +206,7 @@ impl Salvage {
     }
 
     fn finish(&mut self, store: &Store, successors: &dyn Successors) -> Result<Salvaged, Error> {
+        assert!(matches!(self.verification, Verification::Done), "a copy that has waited is verified first");
         // Reads and writes wait for the second flush. This one leaves little for it to do.
         self.successor.flush()?;
         let mut hidden = store.hide();

@@ -142,11 +142,25 @@ async fn copy(node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Has the copy's holes filled, or checks that other replicas can refill them. Errors: why the copy must not be put in use yet.
+/// Errors: why the copy must not be put in use yet.
+async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
+    secure_holes(node, backoff).await?;
+    let mut has_verified = false;
+    while let Some(bytes) = on_store(node, |store| store.verify_copy()).await? {
+        has_verified = true;
+        if !is_starved(node) {
+            node.shared.throttle.admit(bytes).await;
+        }
+    }
+    // The verification may have taken long, and a donor may have failed meanwhile.
+    if has_verified { secure_holes(node, backoff).await } else { Ok(()) }
+}
+
+/// Has the copy's holes filled, or checks that other replicas can refill them. Errors: why a hole would stay.
 ///
 /// A hole is wider than its damage: it also has the items that other files of the engine keep between the same keys. The damaged
 /// files can still serve those by their keys. So they stay in use for as long as they take writes.
-async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
+async fn secure_holes(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
     cancel_if_packed(node).await?;
     let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
     if has_only_replica(node) {
@@ -171,14 +185,9 @@ async fn keep_waiting_copy(node: &Node) -> Result<(), String> {
 }
 
 async fn switch_to_new_files(node: &Node) -> Result<(), String> {
-    loop {
-        match step(node).await? {
-            Salvaged::Wholly => break,
-            // A flush was under way. Each try holds up reads for a moment.
-            Salvaged::Partly(0) => tokio::time::sleep(SWITCH_PAUSE).await,
-            Salvaged::Partly(_) if is_starved(node) => {}
-            Salvaged::Partly(verified_bytes) => node.shared.throttle.admit(verified_bytes).await,
-        }
+    while step(node).await? != Salvaged::Wholly {
+        // A flush was under way. Each try holds up reads for a moment.
+        tokio::time::sleep(SWITCH_PAUSE).await;
     }
     node.shared.repairs.state().item_failures = 0;
     tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");
