@@ -55,7 +55,8 @@ def test_a_leader_that_cannot_read_an_entry_for_a_follower_keeps_running(tmp_pat
                 flip_bit(*find_in_log(node, newer[10]))
         behind.restart()
 
-        until("a read has waited in vain", lambda: "could not read an entry for a follower" in second.log() + third.log())
+        warning = "could not read an entry for a follower"
+        until("a read has waited in vain", lambda: warning in second.log() + third.log())
         until("the status says so", lambda: "do not catch up" in findings(second)["warning"])
         assert all(node.process.poll() is None for node in nodes)
         assert second.scan("orders", ConsistentRead=True) == newer

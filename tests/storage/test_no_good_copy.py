@@ -71,7 +71,8 @@ def check_whole(nodes, table, written):
 def test_a_lost_block_at_the_end_of_a_file_does_not_hide_other_tables(tmp_path, node_count):
     with running(tmp_path, node_count) as nodes:
         earlier = fill(nodes, "earlier")
-        written = fill(nodes, "bad")
+        # A block has four items. The last block must have room left, or it would end with the last item.
+        written = fill(nodes, "bad", 302)
         # It has no key in the file, so all of its keys lie in the range of the file's last block.
         nodes[0].create(TableName="empty")
         lost = lose_stored_item(nodes, "bad", written, -1)
@@ -174,7 +175,7 @@ def test_a_replica_of_another_table_catches_up_from_a_snapshot(tmp_path):
 
 
 def lose_encrypted_item(node, table, id):
-    """Damages the page of an item on a stopped node, and starts the node. The pages are encrypted, so this tries them."""
+    """Damages the page of an item on a stopped node, and starts it. The pages are encrypted, so this tries each."""
     intact = node.folder / "intact"
     shutil.copytree(node.data / "items", intact)
     for offset in range(PAGE_BYTES // 2, (intact / "redb/db").stat().st_size, PAGE_BYTES):
