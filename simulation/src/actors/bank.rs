@@ -31,6 +31,8 @@ const MIXES: [[u64; 3]; 4] = [[50, 15, 5], [40, 20, 20], [10, 45, 15], [25, 0, 0
 const AGAIN: Duration = Duration::from_millis(50);
 /// How long locks may stay once all faults are over.
 const LATE: Duration = Duration::from_secs(30);
+/// How long a consumer's member keeps its shards if a fault has broken its connection silently. See `docs/consumers.md`.
+const VANISHED_MEMBER: Duration = Duration::from_secs(40);
 /// How long an attempt may take then. Many must fit into that time, because some go to a node that is lost for good.
 const CLOSING_ATTEMPT: Duration = Duration::from_secs(1);
 /// How long nodes may work on a transaction then that its client has given up.
@@ -360,14 +362,19 @@ impl Clerk {
         }
         // The bookkeepers need a while for the last ones.
         let ended = now();
+        let has_missed = || self.shared.history(|history| history.uncounted.contains(&self.bank));
+        let is_over = || {
+            // After a gap, the count is not judged. Otherwise a vanished member must have lost its shards first.
+            let limit = if has_missed() { time_limit } else { time_limit.max(VANISHED_MEMBER) };
+            Duration::from_micros(now() - ended) >= limit
+        };
         let mut in_books = counted(client, ledger).await;
-        while in_books != Some(receipts.len() as u64) && Duration::from_micros(now() - ended) < time_limit {
+        while in_books != Some(receipts.len() as u64) && !is_over() {
             tokio::time::sleep(AGAIN).await;
             in_books = counted(client, ledger).await.or(in_books);
         }
-        let has_missed = self.shared.history(|history| history.uncounted.contains(&self.bank));
         let (bank, answered) = (self.bank, now());
-        let (receipts, counted) = (Some(receipts), in_books.filter(|_| !has_missed));
+        let (receipts, counted) = (Some(receipts), in_books.filter(|_| !has_missed()));
         self.note(Statement { bank, answered, accounts, on_call, receipts, counted });
     }
 }
