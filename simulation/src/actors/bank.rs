@@ -374,7 +374,8 @@ impl Clerk {
             in_books = counted(client, ledger).await.or(in_books);
         }
         let (bank, answered) = (self.bank, now());
-        let (receipts, counted) = (Some(receipts), in_books.filter(|_| !has_missed()));
+        let receipts = Some(receipts);
+        let counted = in_books.filter(|_| !has_missed());
         self.note(Statement { bank, answered, accounts, on_call, receipts, counted });
     }
 }

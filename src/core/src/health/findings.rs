@@ -472,7 +472,7 @@ pub(super) fn table_names(
     }
     // Partitions that were split count, too: they keep records.
     let mut totals: BTreeMap<TableId, usize> = BTreeMap::new();
-    for partition in catalog.partitions.values().filter(|it| counts.contains_key(&it.table)) {
+    for partition in catalog.partitions.values().filter(|partition| counts.contains_key(&partition.table)) {
         *totals.entry(partition.table).or_default() += 1;
     }
     let name = |(id, count): (TableId, usize)| {

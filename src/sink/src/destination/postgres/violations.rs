@@ -33,7 +33,7 @@ const HAS_DEFERRED_CONSTRAINTS: &str = "SELECT EXISTS (SELECT FROM pg_trigger \
 
 /// A row may fail only because the row that it refers to comes later. So the failed rows are tried again, up to this often.
 const ROUNDS_MAX: usize = 4;
-/// The first shortcut writes nearly all rows again for each error. It gives up after this many errors.
+/// The first shortcut writes nearly all rows again for each error. The shortcut stops after this many errors.
 const NAMED_ERRORS_MAX: usize = 32;
 /// The third shortcut tries at most this many rows for an error. Short keys may be words of any error.
 const MENTIONED_ROWS_MAX: usize = 8;
