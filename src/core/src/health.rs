@@ -8,6 +8,7 @@ mod assess;
 mod audit;
 mod damage;
 mod findings;
+mod indexes;
 mod rebuild;
 mod report;
 mod scrub;
@@ -15,6 +16,7 @@ mod zones;
 
 pub use assess::assess;
 pub use audit::unrestorable;
+pub use indexes::indexes_to_rebuild;
 pub use rebuild::can_rebuild;
 pub use report::{
     ArchiveReport, ClusterView, Finding, GroupHealth, Health, NodeReport, RepairReport, ReplicaReport,

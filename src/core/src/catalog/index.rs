@@ -45,6 +45,9 @@ pub struct TableIndex {
     pub missing: BTreeSet<GroupId>,
     /// Whether it was added to an existing table.
     pub is_added: bool,
+    /// Whether damage has made the cluster build it again. Since format 17.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rebuilt: bool,
     /// Its provisioned throughput.
     pub throughput: Option<Throughput>,
     /// Its other capacities.
@@ -120,6 +123,11 @@ pub enum IndexCommand {
     },
     /// A command about vector indexes. Since format 17.
     Vector(VectorCommand),
+    /// Replaces a damaged global index by an empty one, which then gets the items of its table. Since format 17.
+    Rebuild {
+        /// The table that holds the index. The new index has another, so a repeated command does nothing.
+        index: TableId,
+    },
 }
 
 impl Table {
@@ -213,6 +221,10 @@ impl Catalog {
             }
             IndexCommand::Expire { table, attribute, enabled } => self.expire(&table, attribute, enabled),
             IndexCommand::Vector(command) => self.change_vector_indexes(command, absent),
+            IndexCommand::Rebuild { index } => {
+                self.rebuild_damaged_index(index, absent);
+                Ok(Outcome::Done)
+            }
             IndexCommand::Copied { index, source } => {
                 let of = self.tables.get(&index).and_then(|index| index.index_of);
                 let table = of.and_then(|of| self.tables.get_mut(&of));
@@ -315,7 +327,9 @@ impl Catalog {
         };
         if let Some(table) = self.tables.get_mut(&id) {
             table.index_revision += 1;
-            let index = TableIndex { location, schema, number, missing, is_added, throughput, capacity };
+            let is_rebuilt = false;
+            let index =
+                TableIndex { location, schema, number, missing, is_added, is_rebuilt, throughput, capacity };
             table.indexes.insert(name, index);
         }
     }
@@ -360,14 +374,37 @@ impl Catalog {
             table.restart_vector_reports();
         }
         for (name, index) in table.indexes {
-            let IndexLocation::Global(location) = index.location else { continue };
-            self.forget_table(location);
-            let location = IndexLocation::Global(self.add_index_table(id, &name, absent));
+            self.rebuild_index(id, name, index, absent);
+        }
+    }
+
+    fn rebuild_damaged_index(&mut self, index_table: TableId, absent: Option<&BTreeSet<NodeId>>) {
+        let table = self.tables.get(&index_table).and_then(|index| self.tables.get(&index.index_of?));
+        let Some(table) = table else { return };
+        let location = IndexLocation::Global(index_table);
+        let Some((name, index)) = table.indexes.iter().find(|(_, index)| index.location == location) else {
+            return;
+        };
+        // Without `is_added`, the table would count as being created until the new index has leaders.
+        let index = TableIndex { is_added: true, is_rebuilt: true, ..index.clone() };
+        self.rebuild_index(table.id, name.clone(), index, absent);
+    }
+
+    /// Gives a global index a new, empty table. Does nothing for a local index.
+    fn rebuild_index(
+        &mut self,
+        id: TableId,
+        name: String,
+        index: TableIndex,
+        absent: Option<&BTreeSet<NodeId>>,
+    ) {
+        let IndexLocation::Global(location) = index.location else { return };
+        self.forget_table(location);
+        let location = IndexLocation::Global(self.add_index_table(id, &name, absent));
+        if let Some(table) = self.tables.get_mut(&id) {
             let missing = table.partitions.iter().copied().collect();
-            if let Some(table) = self.tables.get_mut(&id) {
-                table.index_revision += 1;
-                table.indexes.insert(name, TableIndex { location, missing, ..index });
-            }
+            table.index_revision += 1;
+            table.indexes.insert(name, TableIndex { location, missing, ..index });
         }
     }
 

@@ -158,6 +158,24 @@ fn a_recovered_cluster_makes_indexes_anew_in_a_revision_that_its_partitions_take
 }
 
 #[test]
+fn a_damaged_index_is_rebuilt_once_while_its_table_stays_in_use() {
+    let mut catalog = with_table(vec![index("one", false), index("two", false)]);
+    let before = table(&catalog).clone();
+    let damaged = catalog.index_table(&before, "one").expect("it is global");
+    let rebuild = || Command::Index(IndexCommand::Rebuild { index: damaged });
+    assert_eq!(catalog.apply(rebuild()), Outcome::Done);
+
+    let after = table(&catalog).clone();
+    assert!(catalog.is_index_dropped(damaged));
+    assert_eq!(after.indexes["one"].missing, before.partitions.iter().copied().collect());
+    assert_eq!(after.indexes["two"], before.indexes["two"]);
+    assert_eq!(catalog.status(&after), TableStatus::Updating);
+
+    assert_eq!(catalog.apply(rebuild()), Outcome::Done);
+    assert_eq!(*table(&catalog), after);
+}
+
+#[test]
 fn time_to_live_is_one_setting() {
     let mut catalog = with_table(Vec::new());
     let expire = |attribute: &str, enabled| {

@@ -90,4 +90,4 @@ pub(super) fn linked(nodes: BTreeSet<NodeId>, view: &ClusterView) -> BTreeSet<No
 
 #[cfg(test)]
 #[path = "assess_test.rs"]
-mod tests;
+pub(super) mod tests;

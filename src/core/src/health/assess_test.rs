@@ -1,12 +1,12 @@
 //! Tests of the health of clusters.
 
 use super::*;
-use crate::catalog::{Command, LeaderReport, Options};
+use crate::catalog::{Command, LeaderReport, Options, Split};
 use crate::health::NodeReport;
 use crate::model::{AttributeName, KeyAttribute, KeySchema, KeyType, TableName};
 
 /// A cluster with a table of four partitions.
-fn cluster(nodes: u64) -> Catalog {
+pub(crate) fn cluster(nodes: u64) -> Catalog {
     let mut catalog = Catalog::default();
     let (address, zone) = ("n1:1".to_owned(), String::new());
     catalog.apply(Command::Bootstrap {
@@ -53,7 +53,7 @@ fn cluster(nodes: u64) -> Catalog {
 }
 
 /// These nodes are alive and up to date; the first one alive leads each group that has a majority.
-fn known(catalog: &Catalog, alive: &[u64]) -> ClusterView {
+pub(crate) fn known(catalog: &Catalog, alive: &[u64]) -> ClusterView {
     let alive: BTreeSet<NodeId> = alive.iter().copied().map(NodeId).collect();
     let mut known = ClusterView { alive: alive.clone(), ..ClusterView::default() };
     let all: BTreeSet<NodeId> = catalog.nodes.keys().copied().collect();
@@ -78,7 +78,7 @@ fn known(catalog: &Catalog, alive: &[u64]) -> ClusterView {
     known
 }
 
-fn texts(health: &Health) -> Vec<&str> {
+pub(crate) fn texts(health: &Health) -> Vec<&str> {
     health.findings.iter().map(|finding| finding.text.as_str()).collect()
 }
 
@@ -306,4 +306,40 @@ fn a_zone_that_bridges_a_cut_link_must_not_fail() {
     assert_eq!(may_fail, [false, true, true]);
     let forecast = health.findings.iter().find(|it| it.text.starts_with("If zone a")).expect("a forecast");
     assert!(forecast.advice.starts_with("Check the network"), "{}", forecast.advice);
+}
+
+#[test]
+fn no_election_is_promised_while_most_replicas_wait_for_their_logs() {
+    let catalog = cluster(3);
+    let group = *catalog.partitions.keys().next().unwrap();
+    let status_with_waiting = |nodes: &[u64]| {
+        let mut view = known(&catalog, &[1, 2, 3]);
+        for node in nodes {
+            let report = view.reports.get_mut(&NodeId(*node)).unwrap();
+            report.replicas.remove(&group);
+            report.repair.lacking_entries.insert(group);
+        }
+        assess(&catalog, &view).findings.remove(0)
+    };
+    assert!(status_with_waiting(&[1]).advice.contains("within seconds"));
+    let blocked = status_with_waiting(&[1, 2]);
+    assert!(blocked.text.starts_with("Too many replicas have damaged logs"), "{blocked:?}");
+    assert!(!blocked.advice.contains("within seconds"), "{blocked:?}");
+}
+
+#[test]
+fn a_partition_that_was_split_is_not_counted_among_those_of_its_table() {
+    let mut catalog = cluster(3);
+    let table = catalog.tables.values_mut().next().unwrap();
+    let parent = table.partitions.remove(0);
+    let children = table.partitions.clone();
+    let split =
+        Split::Done { children: children.clone(), voters: Vec::new(), sealed_ms: 0, is_complete: true };
+    catalog.partitions.get_mut(&parent).unwrap().split = Some(split);
+
+    let names =
+        |groups: &[GroupId]| findings::table_names(&catalog, &ClusterView::default(), groups.to_vec());
+    assert_eq!(names(&[parent, children[0]]).unwrap(), "table orders (1 of 3 partitions)");
+    assert_eq!(names(&children).unwrap(), "table orders");
+    assert_eq!(names(&[parent]).unwrap(), "table orders (only partitions that were split)");
 }

@@ -111,8 +111,12 @@ fn of_hidden_calls(catalog: &Catalog, view: &ClusterView) -> Option<Finding> {
 }
 
 /// Groups in which every running replica has lost the end of its log, so that none of them can be elected.
+pub(super) fn groups_with_lost_ends(view: &ClusterView) -> BTreeSet<GroupId> {
+    troubled_everywhere(view, |repair| &repair.lost_ends)
+}
+
 fn of_lost_ends(view: &ClusterView) -> Option<Finding> {
-    let count = troubled_everywhere(view, |repair| &repair.lost_ends).len();
+    let count = groups_with_lost_ends(view).len();
     let text = format!(
         "In {count} of the Raft groups, every running replica has lost the last write to its log: no leader can be elected there."
     );

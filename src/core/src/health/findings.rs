@@ -34,9 +34,10 @@ pub(crate) fn of(
     let describer = Describer { catalog, view, partitions };
     let mut findings = describer.majority_findings();
     findings.extend(of_catalog.first().and_then(|group| describer.of_catalog(group)));
-    findings.extend(describer.leader_finding());
+    findings.extend(describer.leader_findings());
     findings.extend(describer.node_findings());
     findings.extend(super::damage::findings(catalog, view));
+    findings.extend(super::indexes::findings(catalog, view));
     findings.extend(describer.loss_findings());
     findings.extend(describer.stall_findings(groups));
     findings.extend(describer.link_findings());
@@ -189,16 +190,32 @@ impl Describer<'_> {
         None
     }
 
-    fn leader_finding(&self) -> Option<Finding> {
-        let leaderless = |group: &&&GroupHealth| group.is_writable() && group.leader.is_none();
-        let groups: Vec<_> = self.partitions.iter().filter(leaderless).copied().collect();
-        let tables = self.some_tables(&groups)?;
-        let text = format!("No leader at the moment: {tables} cannot be written.");
-        Some(finding(
-            Severity::Critical,
-            text,
-            "One is elected within seconds. If not, look at the nodes' logs.",
-        ))
+    /// Partitions that have enough nodes, but no leader.
+    fn leader_findings(&self) -> Vec<Finding> {
+        let with_lost_ends = super::damage::groups_with_lost_ends(self.view);
+        let can_elect = |group: &&GroupHealth| {
+            let awaits_log =
+                |node| self.view.reports.get(&node).is_some_and(|report| report.awaits_log(group.group));
+            group.has_majority(|node| !awaits_log(node)) && !with_lost_ends.contains(&group.group)
+        };
+        let is_leaderless = |group: &&GroupHealth| group.is_writable() && group.leader.is_none();
+        let leaderless = self.partitions.iter().copied().filter(is_leaderless);
+        let (electing, blocked): (Vec<_>, Vec<_>) = leaderless.partition(can_elect);
+
+        let mut findings = Vec::new();
+        if let Some(tables) = self.some_tables(&electing) {
+            let text = format!("No leader at the moment: {tables} cannot be written.");
+            let advice = "One is elected within seconds. If not, look at the nodes' logs.";
+            findings.push(finding(Severity::Critical, text, advice));
+        }
+        if let Some(tables) = self.some_tables(&blocked) {
+            let text =
+                format!("Too many replicas have damaged logs to elect a leader: {tables} cannot be written.");
+            let advice =
+                "Start the other nodes, if any are down. Otherwise see \"Corruption\" in docs/recovery.md.";
+            findings.push(finding(Severity::Critical, text, advice));
+        }
+        findings
     }
 
     fn node_findings(&self) -> Vec<Finding> {
@@ -252,7 +269,7 @@ impl Describer<'_> {
                 Some(condition) if condition.is_full && condition.repair.is_starved => {
                     let text =
                         format!("{name} takes no writes, because its damaged item store can store no more.");
-                    let advice = "Clients are told that the disk is full. Writes resume when the store is repaired: see \
+                    let advice = "Writes resume when the node has switched to new files. If that does not happen, see \
                                   \"Damaged items that no other replica has\" in docs/recovery.md.";
                     findings.push(finding(Severity::Critical, text, advice));
                 }
@@ -464,21 +481,21 @@ pub(super) fn table_names(
     view: &ClusterView,
     groups: impl IntoIterator<Item = GroupId>,
 ) -> Option<String> {
+    // Partitions that were split keep only records. Users do not see them among a table's partitions, so they are not counted.
     let mut counts: BTreeMap<TableId, usize> = BTreeMap::new();
     for group in groups {
         if let Some(partition) = catalog.partitions.get(&group) {
-            *counts.entry(partition.table).or_default() += 1;
+            *counts.entry(partition.table).or_default() += usize::from(!partition.is_split());
         }
-    }
-    // Partitions that were split count, too: they keep records.
-    let mut totals: BTreeMap<TableId, usize> = BTreeMap::new();
-    for partition in catalog.partitions.values().filter(|partition| counts.contains_key(&partition.table)) {
-        *totals.entry(partition.table).or_default() += 1;
     }
     let name = |(id, count): (TableId, usize)| {
         let table = catalog.tables.get(&id)?;
-        let all = totals.get(&id).copied().unwrap_or(count);
-        let part = if count == all { String::new() } else { format!(" ({count} of {all} partitions)") };
+        let all = table.partitions.len();
+        let part = match count {
+            0 => " (only partitions that were split)".to_owned(),
+            _ if count == all => String::new(),
+            _ => format!(" ({count} of {all} partitions)"),
+        };
         Some(format!("{}{part}", table.label(view.hides_names)))
     };
     let names: Vec<String> = counts.into_iter().filter_map(name).collect();

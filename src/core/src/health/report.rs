@@ -52,6 +52,13 @@ pub struct NodeReport {
     pub replicas: BTreeMap<GroupId, ReplicaReport>,
 }
 
+impl NodeReport {
+    /// Whether its replica of a group cannot start until its log is repaired.
+    pub(super) fn awaits_log(&self, group: GroupId) -> bool {
+        self.repair.lacking_entries.contains(&group) && !self.replicas.contains_key(&group)
+    }
+}
+
 /// What a node reports about repairs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairReport {

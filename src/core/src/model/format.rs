@@ -34,7 +34,7 @@ pub const TIMELINES: u8 = 17;
 pub const SEQUENTIAL_ACKNOWLEDGEMENTS: u8 = 17;
 /// The first format in which the catalog learns where each stream's records ended in a partition that was split.
 pub const SHARD_ENDS: u8 = 17;
-/// Item stores may have holes, and replicas compare digests of their items.
+/// Item stores may have holes, replicas compare digests of their items, and damaged global indexes are rebuilt.
 pub const REPAIRS: u8 = 17;
 /// The first format in which a node tells another that the archive lacks records of a stream.
 pub const MISSING_RECORDS: u8 = 17;
