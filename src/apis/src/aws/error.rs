@@ -145,6 +145,8 @@ fn row(error: &Error) -> (u16, &'static str, &'static str) {
         Error::TokenUsed => (400, DYNAMODB, "IdempotentParameterMismatchException"),
         Error::Trimmed | Error::LostPosition => (400, DYNAMODB, "TrimmedDataAccessException"),
         Error::IteratorExpired => (400, DYNAMODB, "ExpiredIteratorException"),
+        // Clients must not take damage for overload.
+        Error::Unavailable(_) if error.is_damage() => (503, SERVICE, "ServiceUnavailable"),
         Error::Unavailable(_) | Error::Overloaded => (400, DYNAMODB, "ThrottlingException"),
         Error::DiskFull | Error::Moved | Error::Damaged | Error::MissingRecords(_) => {
             (503, SERVICE, "ServiceUnavailable")

@@ -142,6 +142,14 @@ impl Error {
         )
     }
 
+    /// Whether the request did not happen because of damaged data.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Unavailable(cause) => cause == DAMAGED,
+            error => *error == Self::Damaged,
+        }
+    }
+
     /// Logs an error, and returns [`Self::Internal`], which has no details.
     pub fn internal(what: &'static str, error: &dyn std::fmt::Display) -> Self {
         tracing::error!(%error, "{what}");

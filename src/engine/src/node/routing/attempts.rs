@@ -63,12 +63,13 @@ pub(crate) struct Attempts {
     /// When retries stop if nothing was done.
     retry_until: Instant,
     may_have_succeeded: bool,
+    has_met_damage: bool,
 }
 
 impl Attempts {
     fn new(kind: Kind, started: Instant, deadline: Instant, retry_until: Instant) -> Self {
         let retry_until = caller_deadline().map_or(retry_until, |caller| retry_until.min(caller));
-        Self { kind, started, deadline, retry_until, may_have_succeeded: false }
+        Self { kind, started, deadline, retry_until, may_have_succeeded: false, has_met_damage: false }
     }
 
     /// Also for any other request that is safe to repeat.
@@ -102,6 +103,7 @@ impl Attempts {
 
     /// Decides what follows a failed attempt. `Ok`: a retry, after [`RETRY_DELAY`]. `Err`: the error for the caller.
     pub(crate) fn on_failure(&mut self, error: Error, now: Instant) -> Result<(), Error> {
+        self.has_met_damage |= error.is_damage();
         match (self.kind, error) {
             (_, Error::Unavailable(_)) if now < self.retry_until => Ok(()),
             (Kind::Write, Error::Conflict) if now < self.started + CONFLICT_RETRY_WINDOW => Ok(()),
@@ -114,6 +116,8 @@ impl Attempts {
             }
             (_, Error::Moved) => Err(Error::Moved),
             (Kind::Write, error) if self.may_have_succeeded && error.is_unavailable() => Err(Error::Unknown),
+            // Damage makes leaders hand over, so the last attempt may have found no leader. The caller needs the cause.
+            (_, Error::Unavailable(_)) if self.has_met_damage => Err(Error::Damaged.or_unavailable()),
             (_, error) => Err(error),
         }
     }
@@ -174,6 +178,15 @@ mod tests {
         assert_error(write, &[(9975, Error::Unknown)], Some((9975, Error::Unknown)));
         let invalid = || Error::Invalid("rejected by a leader".to_owned());
         assert_error(write, &[(100, Error::Unknown), (200, invalid())], Some((200, invalid())));
+    }
+
+    #[test]
+    fn a_request_that_has_met_damage_ends_with_that_cause() {
+        let damage = || Error::Damaged.or_unavailable();
+        let failures = [(0, damage()), (2500, Error::no_leader())];
+        for attempts in [Attempts::for_read(Instant::now()), Attempts::for_write(Instant::now())] {
+            assert_error(attempts, &failures, Some((2500, damage())));
+        }
     }
 
     #[test]
