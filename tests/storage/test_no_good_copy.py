@@ -1,13 +1,10 @@
 """Items of which no replica has a good copy. The damage must cost only its own table, which the status names."""
 
 import contextlib
-import shutil
 import time
 
 import pytest
-from botocore.exceptions import ClientError
 from damage import (
-    PAGE_BYTES,
     create_brief,
     damage_item,
     fill,
@@ -16,17 +13,14 @@ from damage import (
     put_all,
     random_items,
     remove_parity,
-    stop,
     stopped,
-    store_flags,
     wait_for_copies,
     wait_for_cuts,
     wait_for_repair,
     without_retries,
 )
 from harness.nodes import until
-from harness.served import STREAM, Served, cluster, fails, items
-from test_last_resorts import large_items
+from harness.served import STREAM, Served, cluster, fails
 from test_starts import WRITTEN
 
 
@@ -86,8 +80,10 @@ def test_a_lost_block_at_the_end_of_a_file_does_not_hide_other_tables(tmp_path, 
             check_whole(nodes, "earlier", earlier)
             check_whole(nodes, "empty", later)
             check_whole(nodes, "later", later)
-            with pytest.raises(ClientError, match="damaged"):
+            with fails("InternalServerError" if node_count == 1 else "ServiceUnavailable", "are damaged"):
                 without_retries(nodes[0]).get_item(TableName="bad", Key={"id": lost["id"]})
+            with fails("ServiceUnavailable", "are damaged"):
+                without_retries(nodes[0]).put_item(TableName="bad", Item=lost)
             # A start discards the copy that has served these reads.
             with stopped(*nodes):
                 for node in nodes:
@@ -172,48 +168,3 @@ def test_a_replica_of_another_table_catches_up_from_a_snapshot(tmp_path):
             put_all(first, "kept", newer)
             wait_for_cuts(first, "kept")
         check_whole(nodes, "kept", kept + newer)
-
-
-def lose_encrypted_item(node, table, id):
-    """Damages the page of an item on a stopped node, and starts it. The pages are encrypted, so this tries each."""
-    intact = node.folder / "intact"
-    shutil.copytree(node.data / "items", intact)
-    for offset in range(PAGE_BYTES // 2, (intact / "redb/db").stat().st_size, PAGE_BYTES):
-        shutil.rmtree(node.data / "items")
-        shutil.copytree(intact, node.data / "items")
-        flip_bit(node.data / "items/redb/db", offset)
-        node.restart()
-        try:
-            without_retries(node).get_item(TableName=table, Key={"id": id})
-        except ClientError:
-            return
-        node.kill()
-    raise AssertionError("no page has the item")
-
-
-def test_an_encrypted_node_that_can_store_no_more_says_why_and_is_repaired(tmp_path):
-    with Served(tmp_path, *store_flags("encrypted", tmp_path)) as node:
-        fill([node], "first", 4)
-        # Its keys lie in the range of the page that has the first item of the next table.
-        node.create(TableName="empty")
-        fill([node], "bad", 12)
-        kept = fill([node], "kept", 12)
-        first_id = node.db.scan(TableName="bad")["Items"][0]["id"]
-        stop(node)
-        lose_encrypted_item(node, "bad", first_id)
-        wait_until_named(node, "bad")
-
-        # The damaged files cannot store this item, so all later writes pile up in memory.
-        put_all(node, "empty", items("new"))
-        client = without_retries(node)
-        with pytest.raises(ClientError, match="disk"):
-            for item in large_items(400):
-                client.put_item(TableName="kept", Item=item)
-                kept.append(item)
-        assert "its damaged item store can store no more" in findings(node)["critical"]
-        assert node.scan("empty", ConsistentRead=True) == items("new")
-
-        delete_for_good(node, "bad")
-        wait_for_repair(node)
-        put_all(node, "empty", items("new"))
-        assert node.scan("kept", ConsistentRead=True) == kept

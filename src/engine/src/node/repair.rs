@@ -8,13 +8,14 @@
 //!        └─► the repair begins
 //!              items: new files without the damage (`items`), then the missing items from other replicas (`refill`,
 //!                     or `overlap` if those are damaged in the same range)
-//!                     If some items have no good copy, the new files serve the other partitions meanwhile.
+//!                     If some items have no good copy, the new files serve the other partitions meanwhile (see also `early_switch`).
 //!              log:   the missing entries from other replicas (`entries`)
 //! ```
 //!
 //! The replicas keep running meanwhile. They vote and apply entries, for as long as the damaged files take writes.
 
 mod counts;
+mod early_switch;
 pub(super) mod entries;
 mod followers;
 mod items;
@@ -37,9 +38,10 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
     partition::{Span, all_ranges},
 };
+use watertable_storage::{Items, Trouble};
 
 use self::followers::FollowerWatch;
-use super::{Node, routing::broadcast::NodeRequest};
+use super::{Node, Replica, routing::broadcast::NodeRequest};
 
 /// The pause before a repair that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -66,9 +68,20 @@ struct State {
     /// The partitions for which the last attempt has not found all items, each with the number of such attempts in a row.
     lacking_items: BTreeMap<GroupId, u32>,
     stuck_followers: BTreeSet<(GroupId, NodeId)>,
+    /// The replicas that have refused a snapshot because of the damaged files, each with its applied index at that time.
+    behind_at: BTreeMap<GroupId, u64>,
+    /// When the damaged files last kept a snapshot out, although their repair was stuck.
+    snapshot_refused_at: Option<Instant>,
 }
 
 impl State {
+    /// Forgets what the damaged files have caused, because the store has replaced them.
+    fn on_switch(&mut self) {
+        self.item_failures = 0;
+        self.behind_at.clear();
+        self.snapshot_refused_at = None;
+    }
+
     /// Takes the partitions for which an attempt has not found all items.
     fn note_lacking_items(&mut self, groups: BTreeSet<GroupId>) {
         let attempts = |group| self.lacking_items.get(&group).map_or(1, |earlier| earlier.saturating_add(1));
@@ -95,7 +108,7 @@ pub(super) fn report(node: &Node) -> RepairReport {
     let lost_groups = node.log().lost_votes().into_iter().map(|(group, _)| group);
     let lost_ends = lost_groups.filter(|group| node.log().lost_end(*group).is_some()).collect();
     let with_hidden_calls = node.replicas_where(|replica| replica.calls.are_some_hidden());
-    let is_starved = node.items().repair().has_damaged_files() && items::is_starved(node);
+    let is_starved = is_starved_by_damage(&**node.items());
     let lacking_entries = node.log().damaged_groups();
     let state = node.shared.repairs.state();
     RepairReport {
@@ -112,6 +125,12 @@ pub(super) fn report(node: &Node) -> RepairReport {
     }
 }
 
+/// Whether damage, and not a lack of space, keeps a store from taking more writes.
+pub(super) fn is_starved_by_damage(store: &dyn Items) -> bool {
+    let cannot_store = store.trouble().is_some_and(|trouble| trouble != Trouble::Full);
+    cannot_store && store.is_behind() && store.repair().has_damaged_files()
+}
+
 /// Whether a repair has failed so often that no replica seems to have the damaged data.
 pub(crate) fn is_repair_stuck(node: &Node) -> bool {
     let state = node.shared.repairs.state();
@@ -122,20 +141,32 @@ pub(crate) fn is_repair_stuck(node: &Node) -> bool {
 ///
 /// Replacing items reads them. If that met the damage, the node would stop after every start. So snapshots wait for the repair. If
 /// the repair is stuck, partitions that are clear of the damage wait no longer, because they would otherwise lose this replica for good.
+/// For the other partitions, the store then tries an `early_switch`.
 pub(super) async fn is_damage_in_the_way(node: &Node, group: GroupId) -> bool {
     if !node.items().repair().has_damaged_files() {
         return false;
     }
-    // In redb, one failed read also fails the operations beside it. So no partition is clear of the damage.
-    if node.is_encrypted() {
-        return true;
+    if let Some(replica) = node.replica(group) {
+        node.shared.repairs.state().behind_at.insert(group, replica.applied_index());
     }
     let catalog = node.catalog();
     let Some(partition) = catalog.partitions.get(&group).filter(|_| is_item_repair_stuck(node)) else {
         return true;
     };
     let ranges = all_ranges(partition.table, partition.range);
-    items::on_store(node, move |store| Ok(store.can_replace(&ranges))).await != Ok(true)
+    // In redb, one failed read also fails the operations beside it. So no partition is clear of the damage.
+    let is_clear = !node.is_encrypted()
+        && items::on_store(node, move |store| Ok(store.can_replace(&ranges))).await == Ok(true);
+    if !is_clear {
+        node.shared.repairs.state().snapshot_refused_at = Some(Instant::now());
+    }
+    !is_clear
+}
+
+/// Whether a replica has refused a snapshot, and has applied nothing since.
+fn needs_snapshot(node: &Node, replica: &Replica) -> bool {
+    let behind_at = node.shared.repairs.state().behind_at.get(&replica.group.id()).copied();
+    behind_at == Some(replica.applied_index())
 }
 
 fn is_item_repair_stuck(node: &Node) -> bool {

@@ -52,7 +52,7 @@ use self::{
     term::{Term, has_logged_indexes, shard_change},
     throttle::{EntryTimes, Limits, SLOW_ENTRY},
 };
-use super::{Error, Metrics, shards::follow::IndexFeeds};
+use super::{Error, Metrics, repair::is_starved_by_damage, shards::follow::IndexFeeds};
 
 /// The responses to an entry are sent in parts of at least so many, and in at most so many parts.
 const RESPONSES_PER_PART: usize = 16;
@@ -346,10 +346,12 @@ impl ReplicaLoop {
         }
         while self.term.served() == Some(term) && self.in_flight.is_none() && !self.backlog.is_empty() {
             if self.context.log.is_crammed() {
-                return self.refuse(|| Error::DiskFull, |_| false);
+                let error = self.full_disk_error();
+                return self.refuse(|| error.clone(), |_| false);
             }
             if self.context.log.is_full() || self.is_quorum_disk_full.load(Ordering::Acquire) {
-                self.refuse(|| Error::DiskFull, frees_space);
+                let error = self.full_disk_error();
+                self.refuse(|| error.clone(), frees_space);
             }
             if self.backlog.front().is_some_and(ReplicaRequest::is_write) {
                 if !self.has_logged_indexes() {
@@ -591,6 +593,15 @@ impl ReplicaLoop {
     fn notify_index_feeds(&self) {
         if self.state.borrow().indexing.indexes.global().next().is_some() {
             self.context.index_feeds.indexes_changed.notify_one();
+        }
+    }
+
+    /// The error for a write while the log is full. The log also counts as full while a damaged store takes no writes.
+    fn full_disk_error(&self) -> Error {
+        if is_starved_by_damage(&*self.context.items) {
+            Error::Damaged.or_unavailable()
+        } else {
+            Error::DiskFull
         }
     }
 

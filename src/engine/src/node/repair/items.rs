@@ -7,8 +7,8 @@ use watertable_core::{model::format, partition::Span};
 use watertable_storage::{self as storage, Repair, Salvaged};
 
 use super::{
-    FAILURES_MAX, RETRY_PAUSE, is_item_repair_stuck,
-    overlap::{self, Backoff},
+    FAILURES_MAX, RETRY_PAUSE, early_switch, is_item_repair_stuck,
+    overlap::{self, Backoff, Unsecured},
     quarantine, refill,
 };
 use crate::node::Node;
@@ -23,11 +23,13 @@ const SWITCH_PAUSE: Duration = Duration::from_millis(500);
 const NO_ROOM: &str = "the disk has no room for a copy";
 const ONLY_REPLICA: &str = "it has the only replica of some partitions, and a copy would lack items";
 
-/// What earlier attempts to copy the store have shown.
+/// What earlier attempts to repair the store have shown.
 #[derive(Default)]
 struct Attempts {
-    /// How many have failed in a row, and when the last did.
+    /// How many copies have failed in a row, and when the last did.
     failed: Option<(u32, Instant)>,
+    /// Whether the store was damaged at the last attempt. Deleting a table can end the damage between two attempts.
+    was_damaged: bool,
 }
 
 /// Repairs the store until the node stops.
@@ -55,7 +57,7 @@ pub(super) async fn run(node: Node) {
 
 /// Errors: why the store is still damaged.
 async fn repair(node: &Node, attempts: &mut Attempts, backoff: &mut Backoff) -> Result<(), String> {
-    let was_damaged = node.items().is_damaged();
+    attempts.was_damaged |= node.items().is_damaged();
     if node.items().repair().has_damaged_files() {
         if coming_holes(node).await?.is_none() {
             try_to_copy(node, attempts).await?;
@@ -68,7 +70,8 @@ async fn repair(node: &Node, attempts: &mut Attempts, backoff: &mut Backoff) -> 
         switch_to_new_files(node).await?;
     }
     refill::refill_all(node).await?;
-    if was_damaged && !node.items().is_damaged() {
+    if attempts.was_damaged && !node.items().is_damaged() {
+        attempts.was_damaged = false;
         node.metrics().record_storage_repair();
         tracing::info!("repaired the item store");
     }
@@ -159,21 +162,24 @@ async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String
 /// Has the copy's holes filled, or checks that other replicas can refill them. Errors: why a hole would stay.
 ///
 /// A hole is wider than its damage: it also has the items that other files of the engine keep between the same keys. The damaged
-/// files can still serve those by their keys. So they stay in use for as long as they take writes.
+/// files can still serve those by their keys. So they stay in use for as long as they take writes, unless an `early_switch` is due.
 async fn secure_holes(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
     cancel_if_packed(node).await?;
     let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
-    if has_only_replica(node) {
-        // Nobody could refill a hole of an only replica, so the damaged files stay even if they are starved.
-        let secured = overlap::secure_holes(node, &holes, backoff).await;
-        let explain =
-            |reason| format!("the store cannot be repaired in place, because {ONLY_REPLICA}: {reason}");
-        return secured.map_err(explain);
-    }
-    if is_starved(node) {
+    // Nobody could refill a hole of an only replica, so starvation alone is no reason to switch there.
+    if is_starved(node) && !has_only_replica(node) {
         return Ok(());
     }
-    overlap::secure_holes(node, &holes, backoff).await
+    let Some(Unsecured { partitions, reason }) = overlap::secure_holes(node, &holes, backoff).await? else {
+        return Ok(());
+    };
+    if early_switch::is_needed(node) && early_switch::prepare(node, &partitions, backoff).await? {
+        return Ok(());
+    }
+    if has_only_replica(node) {
+        return Err(format!("the store cannot be repaired in place, because {ONLY_REPLICA}: {reason}"));
+    }
+    Err(reason)
 }
 
 /// A copy that cannot be put in use still serves the partitions that have lost nothing. The copy is cancelled if it has failed, or if
@@ -189,7 +195,7 @@ async fn switch_to_new_files(node: &Node) -> Result<(), String> {
         // A flush was under way. Each try holds up reads for a moment.
         tokio::time::sleep(SWITCH_PAUSE).await;
     }
-    node.shared.repairs.state().item_failures = 0;
+    node.shared.repairs.state().on_switch();
     tracing::info!(holes = node.items().repair().holes().len(), "the item store uses its new files");
     Ok(())
 }

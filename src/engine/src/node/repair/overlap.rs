@@ -102,6 +102,11 @@ impl Backoff {
         lasting.map_or(Ok(()), |pause| Err(pause.reason.clone()))
     }
 
+    /// Whether the last count of a space has found the copy incomplete.
+    pub(super) fn was_incomplete(&self, group: GroupId, space: Space) -> bool {
+        self.pauses.contains_key(&(group, space))
+    }
+
     fn on_incomplete(&mut self, group: GroupId, space: Space, reason: &str) {
         let previous = self.pauses.get(&(group, space));
         let length = previous.map_or(RETRY_PAUSE, |pause| PAUSE_MAX.min(pause.length * 2));
@@ -118,16 +123,28 @@ enum Failure {
     Incomplete(String),
 }
 
-/// Makes sure that each coming hole of the store's copy can be refilled, or else is filled now. Errors: why one is neither.
+/// The partitions with holes that are neither filled, nor known to be refillable.
+pub(super) struct Unsecured {
+    pub partitions: Vec<Partition>,
+    /// Why that is so for the first of the partitions.
+    pub reason: String,
+}
+
+/// Makes sure that each coming hole of the store's copy can be refilled, or else is filled now. Returns `None` if that has succeeded.
 ///
 /// A partition that lacks items does not end the attempt. The holes of the other partitions are still closed, so that the copy can
 /// serve their reads.
-pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Backoff) -> Result<(), String> {
+pub(super) async fn secure_holes(
+    node: &Node,
+    holes: &[Span],
+    backoff: &mut Backoff,
+) -> Result<Option<Unsecured>, String> {
     let mut owners = refill::owners(node).await.map_err(|error| error.to_string())?;
     close_unowned_holes(node, &owners).await?;
     owners.retain(|owner| !parts_in(owner, holes).is_empty());
     let mut filled = Vec::new();
     let mut lacking = BTreeSet::new();
+    let mut unsecured = BTreeSet::new();
     let mut first_reason = None;
     for owner in &owners {
         for space in Space::all() {
@@ -140,6 +157,7 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
                 // All of them, or else each resting partition would fail an attempt of its own.
                 wake_everywhere(node, owners.iter().map(|owner| owner.group).collect());
             }
+            unsecured.insert(owner.group);
             if is_counted(space) {
                 lacking.insert(owner.group);
             }
@@ -150,7 +168,8 @@ pub(super) async fn secure_holes(node: &Node, holes: &[Span], backoff: &mut Back
     }
     backoff.pauses.retain(|(group, _), _| lacking.contains(group));
     node.shared.repairs.state().note_lacking_items(lacking);
-    first_reason.map_or(Ok(()), Err)
+    owners.retain(|owner| unsecured.contains(&owner.group));
+    Ok(first_reason.map(|reason| Unsecured { partitions: owners, reason }))
 }
 
 /// Secures the holes in one space of a partition. `filled`: the holes that this attempt has filled so far.
@@ -222,7 +241,7 @@ async fn close_unowned_holes(node: &Node, owners: &[Partition]) -> Result<(), St
 }
 
 /// The parts of some holes that lie in one space of a partition.
-fn parts_in_space(partition: &Partition, space: Space, holes: &[Span]) -> Vec<Span> {
+pub(super) fn parts_in_space(partition: &Partition, space: Space, holes: &[Span]) -> Vec<Span> {
     let own = range_of(space, partition.table, partition.range);
     holes.iter().filter_map(|hole| intersection(&own, hole)).collect()
 }
@@ -261,6 +280,7 @@ async fn fill(
         backoff.on_incomplete(owner.group, space, &reason);
         return Err(reason);
     }
+    backoff.pauses.remove(&(owner.group, space));
     tracing::info!(
         group = owner.group.0,
         ?space,

@@ -29,7 +29,8 @@ use watertable_raft::{PartitionState, read_partition_state};
 use watertable_storage::{Items, ItemsView, Repair, next_key};
 
 use super::{
-    FETCH_TIMEOUT, donors, intersection, is_item_repair_stuck, items::on_store, parts_in, wake_everywhere,
+    FETCH_TIMEOUT, donors, intersection, is_item_repair_stuck, items::on_store, needs_snapshot, parts_in,
+    wake_everywhere,
 };
 use crate::node::{
     Error, Node, Replica,
@@ -216,6 +217,10 @@ pub(super) async fn check_donors(node: &Node, group: GroupId, ranges: &[Span]) -
 /// Whether this node's replica applies an index soon.
 async fn reaches(node: &Node, group: GroupId, index: u64) -> Result<bool, String> {
     let replica = running_replica(node, group)?;
+    // Waiting would cost some seconds for each space of the partition, and so delay the switch for which the snapshot waits.
+    if needs_snapshot(node, &replica) {
+        return Ok(items_index(&replica.state.borrow()) >= index);
+    }
     Ok(wait_until_applied(&replica, index).await.is_ok())
 }
 

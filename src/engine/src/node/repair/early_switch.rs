@@ -1,0 +1,156 @@
+//! Lets a store switch to its copy although some items have no good copy.
+//!
+//! Such a store normally keeps its damaged files, because they can still read the surviving items within a hole. But damaged files may
+//! stop taking writes, and may keep snapshots out. That harms tables which have lost nothing. So the store then cuts each survivor out
+//! of its hole, and switches. The rest of a hole stays until it is refilled, or until its table is deleted.
+
+use std::time::Duration;
+
+use watertable_core::{
+    catalog::Partition,
+    partition::{Space, Span},
+};
+use watertable_storage::{self as storage, ItemPage, Repair, next_key};
+
+use super::{
+    counts::is_counted,
+    is_item_repair_stuck,
+    items::{is_starved, on_store},
+    overlap::{Backoff, parts_in_space},
+    refill::{self, PAGE_BYTES},
+};
+use crate::node::Node;
+
+/// A replica counts as waiting for a snapshot for this long after a refusal. Its leader offers one more often.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(60);
+/// With more survivors than this, the damaged files stay. Each survivor divides a hole, and each attempt of the repair asks the other
+/// replicas for every part.
+const SURVIVORS_MAX: usize = 100;
+
+/// A hole that no replica can fill at present.
+#[derive(Clone, Copy)]
+struct Hole {
+    space: Space,
+    is_only_replica: bool,
+    /// Whether the partition's count shows that keys are missing.
+    is_loss_proved: bool,
+    is_encrypted: bool,
+}
+
+/// What a switch needs for a hole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    Nothing,
+    /// The keys that can still be read must be cut out of the hole.
+    Survivors,
+    /// There must be no switch.
+    DamagedFiles,
+}
+
+impl Hole {
+    fn need(self) -> Need {
+        if !self.is_only_replica {
+            return Need::Survivors;
+        }
+        // After the switch, nothing refills the hole of an only replica. So nothing may be able to end that hole before the switch
+        // either. A hole without a count ends once nothing needs its keys. A start of fjall may restore the damaged block from parity.
+        let is_lost_for_good = is_counted(self.space) && self.is_loss_proved && self.is_encrypted;
+        match self.space {
+            _ if !is_lost_for_good => Need::DamagedFiles,
+            // Clients read these entries only in ranges, which fail in a hole anyway.
+            Space::Local(_) | Space::Vectors(_) => Need::Nothing,
+            _ => Need::Survivors,
+        }
+    }
+}
+
+/// Whether the damaged files harm partitions that have lost nothing.
+pub(super) fn is_needed(node: &Node) -> bool {
+    let refused_at = node.shared.repairs.state().snapshot_refused_at;
+    let awaits_snapshot = refused_at.is_some_and(|at| at.elapsed() < SNAPSHOT_WAIT);
+    // After one failed flush, redb stores nothing more. There is no reason to wait until memory is full.
+    let has_stopped_storing = node.is_encrypted() && node.items().trouble().is_some();
+    is_item_repair_stuck(node) && (awaits_snapshot || has_stopped_storing || is_starved(node))
+}
+
+/// Makes the copy serve every item that clients can read now. Returns whether the store may then switch.
+///
+/// `partitions`: those whose holes are neither filled, nor known to be refillable.
+pub(super) async fn prepare(
+    node: &Node,
+    partitions: &[Partition],
+    backoff: &Backoff,
+) -> Result<bool, String> {
+    let holes = on_store(node, |store| Ok(store.coming_holes())).await?.ok_or("the copy was cancelled")?;
+    let lacking = node.shared.repairs.state().lastingly_lacking_items();
+    let mut searched = Vec::new();
+    for partition in partitions {
+        for space in Space::all() {
+            let parts = parts_in_space(partition, space, &holes);
+            let hole = Hole {
+                space,
+                is_only_replica: partition.holders() == [node.id()],
+                is_loss_proved: lacking.contains(&partition.group)
+                    && backoff.was_incomplete(partition.group, space),
+                is_encrypted: node.is_encrypted(),
+            };
+            match hole.need() {
+                Need::DamagedFiles if !parts.is_empty() => return Ok(false),
+                Need::Survivors => searched.extend(parts),
+                Need::DamagedFiles | Need::Nothing => {}
+            }
+        }
+    }
+    on_store(node, move |store| cut_out_survivors(store, searched)).await
+}
+
+/// Puts the readable items of some coming holes into the copy, and ends the holes at their keys. Returns `false` if there are too many
+/// such items, or if the store was busy.
+fn cut_out_survivors(store: &dyn Repair, holes: Vec<Span>) -> Result<bool, storage::Error> {
+    let mut survivors = Vec::new();
+    for hole in holes {
+        let mut rest = Some(hole);
+        while let Some(range) = rest {
+            if !store.begin_refill(&range) {
+                return Ok(false);
+            }
+            let ItemPage { items, end } = store.readable_items(&range, PAGE_BYTES)?;
+            survivors.extend(items.iter().map(|(key, _)| (key.clone(), Some(next_key(key)))));
+            if survivors.len() > SURVIVORS_MAX || !store.fill_copy(&items)? {
+                return Ok(false);
+            }
+            rest = refill::remainder(range, end);
+        }
+    }
+    store.close_coming_holes(&survivors);
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOST: Hole =
+        Hole { space: Space::Items, is_only_replica: true, is_loss_proved: true, is_encrypted: true };
+
+    #[test]
+    fn only_index_entries_that_no_other_replica_can_want_stay_hidden() {
+        let of_index = Hole { space: Space::Local(1), ..LOST };
+        assert_eq!(LOST.need(), Need::Survivors);
+        assert_eq!(of_index.need(), Need::Nothing);
+        assert_eq!(Hole { is_only_replica: false, ..of_index }.need(), Need::Survivors);
+    }
+
+    #[test]
+    fn an_only_replica_keeps_its_files_while_the_hole_may_still_end() {
+        let uncertain = [
+            Hole { is_loss_proved: false, ..LOST },
+            Hole { is_encrypted: false, ..LOST },
+            Hole { space: Space::Decisions, ..LOST },
+        ];
+        for hole in uncertain {
+            assert_eq!(hole.need(), Need::DamagedFiles);
+            assert_eq!(Hole { is_only_replica: false, ..hole }.need(), Need::Survivors);
+        }
+    }
+}
