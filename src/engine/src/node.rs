@@ -83,6 +83,7 @@ pub use handle::{Inventory, Node};
 pub(crate) use metrics::Metrics;
 pub(crate) use pages::Turn as ReadTurn;
 pub use reconcile::survivor::PartitionRecovery;
+pub(crate) use repair::indexes::note_blocked_feed;
 pub(crate) use repair::is_repair_stuck;
 pub(crate) use repair::parts_in;
 pub use routing::attempts::with_caller_timeout;

@@ -396,6 +396,8 @@ UNITS = [
             "scrubs",
             "overlaps",
             "no_good_copy",
+            "early_switch",
+            "damaged_indexes",
             "lost_entries",
             "last_resorts",
             "locks",

@@ -39,7 +39,7 @@ use watertable_core::{
 
 use super::{Error, Feeds};
 use crate::node::log_reader::{LogReader, Page, PageRequest, Source};
-use crate::node::{CopyRequest, IndexProgress, Node, Replica};
+use crate::node::{CopyRequest, IndexProgress, Node, Replica, note_blocked_feed};
 
 /// How often to look for indexes that nobody feeds, while there are any.
 const TICK: Duration = Duration::from_secs(1);
@@ -130,6 +130,8 @@ struct Entries<'a> {
     node: &'a Node,
     group: GroupId,
     last: u64,
+    /// The index that needs the entries.
+    index: TableId,
 }
 
 impl Source for Entries<'_> {
@@ -137,7 +139,11 @@ impl Source for Entries<'_> {
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<Self::Record>, Error> {
         let first = request.cursor.map_or(0, |cursor| cursor.index);
-        let records = self.node.logged_changes(self.group, first, self.last + 1).await?;
+        let read = self.node.logged_changes(self.group, first, self.last + 1).await;
+        if matches!(read, Err(Error::Damaged)) {
+            note_blocked_feed(self.node, self.group, self.index);
+        }
+        let records = read?;
         let index = records.last().map_or(first, |(index, _)| index + 1);
         Ok(Page { records, next: Some(Cursor { index, ordinal: 0 }) })
     }
@@ -291,10 +297,14 @@ impl<'a> Feeder<'a> {
     /// Sends the changes of the log up to an entry.
     async fn follow(&mut self, applied: u64) -> Result<(), Error> {
         let mut added = 0;
-        let source = Entries { node: self.node, group: self.replica.group.id(), last: applied };
+        let source =
+            Entries { node: self.node, group: self.replica.group.id(), last: applied, index: self.index };
         let mut reader = LogReader::new(ShardPosition::after_entry(self.seen));
         while self.seen < applied {
-            let entries = reader.next(&source, usize::MAX).await?.unwrap_or_default();
+            // The error makes the feeder pause. It would otherwise read a damaged entry again and again at full speed.
+            let entries = reader.next(&source, usize::MAX).await?;
+            let entries =
+                entries.ok_or_else(|| Error::unavailable("the log cannot be read at the moment"))?;
             let Some(&(last, _)) = entries.last() else { return Ok(()) };
             for (at, changes) in entries {
                 for change in changes {

@@ -10,6 +10,7 @@
 //!                     or `overlap` if those are damaged in the same range)
 //!                     If some items have no good copy, the new files serve the other partitions meanwhile (see also `early_switch`).
 //!              log:   the missing entries from other replicas (`entries`)
+//!              a global index that neither can repair is built again from its table (`indexes`)
 //! ```
 //!
 //! The replicas keep running meanwhile. They vote and apply entries, for as long as the damaged files take writes.
@@ -18,6 +19,7 @@ mod counts;
 mod early_switch;
 pub(super) mod entries;
 mod followers;
+pub(super) mod indexes;
 mod items;
 pub(super) mod overlap;
 mod quarantine;
@@ -35,7 +37,7 @@ use tokio::{sync::Notify, time::Instant};
 use watertable_core::{
     catalog::Partition,
     health::RepairReport,
-    model::id::{GroupId, NodeId},
+    model::id::{GroupId, NodeId, TableId},
     partition::{Span, all_ranges},
 };
 use watertable_storage::{Items, Trouble};
@@ -56,6 +58,7 @@ pub(super) struct Repairs {
     state: Mutex<State>,
     items_due: Notify,
     log_due: Notify,
+    indexes_due: Notify,
 }
 
 #[derive(Default)]
@@ -72,6 +75,8 @@ struct State {
     behind_at: BTreeMap<GroupId, u64>,
     /// When the damaged files last kept a snapshot out, although their repair was stuck.
     snapshot_refused_at: Option<Instant>,
+    /// Pairs of a partition and a global index, whose next change this node has lately failed to read from its log.
+    blocked_feeds: BTreeSet<(GroupId, TableId)>,
 }
 
 impl State {
@@ -178,6 +183,7 @@ pub(super) fn start(node: &Node, interval: Duration) {
     node.spawn("damage", watch(node.clone(), interval));
     node.spawn("item repair", items::run(node.clone()));
     node.spawn("log repair", entries::run(node.clone()));
+    node.spawn("index repair", indexes::run(node.clone()));
 }
 
 /// Has the leaders of sleeping groups contact their followers, which have something to tell or to get.
@@ -214,6 +220,9 @@ async fn watch(node: Node, interval: Duration) {
         let is_log_suspect = !node.log().suspect_segments().is_empty();
         if is_log_suspect {
             repairs.log_due.notify_one();
+        }
+        if is_repair_stuck(&node) {
+            repairs.indexes_due.notify_one();
         }
         if has_marks || is_store_damaged || is_log_suspect {
             has_marks = mark_damaged_groups(&node);
