@@ -72,7 +72,7 @@ pub use log_store::{LogStore, restore_lost_votes};
 pub use machine::{Children, LogPoint, Payload, StateMachine};
 pub use partition_machine::{
     DigestRequest, OnDigest, PartitionMachine, PartitionState, are_items_ahead, read_flushed_state,
-    read_partition_state,
+    read_partition_state, read_present_state,
 };
 pub use snapshot::{Header, SnapshotReceiver, SnapshotSender, Spool, next_snapshot_chunk};
 pub use status::{Role, Status};

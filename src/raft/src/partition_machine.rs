@@ -36,6 +36,14 @@ pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<
     Ok(Persisted::decode(&stored)?.state)
 }
 
+/// The present state of a partition. With redb, a read of a view fails if another read has met damage. This read is tried again.
+pub fn read_present_state(items: &dyn Items, group: GroupId) -> io::Result<PartitionState> {
+    let Some(stored) = items.state(group).map_err(io::Error::other)? else {
+        return Ok(PartitionState::default());
+    };
+    Ok(Persisted::decode(&stored)?.state)
+}
+
 /// The state that a partition would have after a loss of power, if that is known.
 pub fn read_flushed_state(items: &dyn Items, group: GroupId) -> Option<PartitionState> {
     Some(Persisted::decode(&items.flushed_state(group).ok()??).ok()?.state)

@@ -25,7 +25,7 @@ use watertable_core::{
     model::id::GroupId,
     partition::RecentCalls,
 };
-use watertable_raft::{Children, LogStore, read_partition_state};
+use watertable_raft::{Children, LogStore, read_present_state};
 
 use super::RETRY_DELAY;
 use crate::node::{
@@ -93,7 +93,7 @@ pub(super) fn has_older_owner(node: &Node, catalog: &Catalog, partition: &Partit
     let ancestors =
         catalog.tables.get(&partition.table).into_iter().flat_map(|it| it.ancestors(partition.group));
     for ancestor in ancestors.filter(|group| !LogStore::new(node.log().clone(), *group).is_empty()) {
-        if !read_partition_state(&*node.items().view().map_err(io::Error::other)?, ancestor)?.is_hollow {
+        if !read_present_state(&**node.items(), ancestor)?.is_hollow {
             return Ok(true);
         }
     }

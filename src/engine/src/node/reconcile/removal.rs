@@ -14,7 +14,7 @@ use watertable_core::{
     tree::CollectTree,
 };
 use watertable_log::Log;
-use watertable_raft::read_partition_state;
+use watertable_raft::read_present_state;
 use watertable_storage as storage;
 
 use crate::node::Node;
@@ -57,7 +57,7 @@ pub(super) async fn stop(
         items = Some((replica.table, replica.range));
     }
     // Otherwise the items in its range are those of its children or an ancestor, if there are any.
-    let state = read_partition_state(&*node.items().view().map_err(io::Error::other)?, group)?;
+    let state = read_present_state(&**node.items(), group)?;
     let is_owner = state.applied.max(state.items_at).is_some() && !state.is_hollow;
     Ok(Removal { items: items.filter(|_| is_owner), epoch, is_retry: false })
 }
