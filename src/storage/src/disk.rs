@@ -73,6 +73,11 @@ pub(super) trait Disk: Send + Sync {
         None
     }
 
+    /// See [`Repair::is_damage_final`](super::Repair::is_damage_final).
+    fn is_damage_final(&self) -> bool {
+        false
+    }
+
     /// See [`Repair::verify_file`](super::Repair::verify_file).
     fn verify_file(&self, _after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
         Ok(None)

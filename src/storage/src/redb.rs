@@ -485,6 +485,11 @@ impl Tables for Redb {
         self.failure.get().cloned().or(is_damaged.then_some(Trouble::Damaged))
     }
 
+    /// The file is opened again after each failed read, and that restores all that a start would.
+    fn is_damage_final(&self) -> bool {
+        self.settings.spare.as_ref().is_some_and(|spare| !spare.has_disk_refused_read())
+    }
+
     /// Reading the items checks their pages. This checks the blocks that only a start reads from the disk.
     fn verify_file(&self, _: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
         let Some(spare) = &self.settings.spare else { return Ok(None) };

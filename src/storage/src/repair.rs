@@ -26,6 +26,10 @@ pub trait Repair {
     /// Whether the engine's files have been found damaged, also before the store was last opened. Never blocks.
     fn has_damaged_files(&self) -> bool;
 
+    /// Whether what the damaged files cannot read now stays unreadable. That is not so if the disk has refused a read, because the disk
+    /// may recover. Neither is it so for an engine whose next start may restore a block. Never blocks.
+    fn is_damage_final(&self) -> bool;
+
     /// The holes, in the order of their keys. Never blocks.
     fn holes(&self) -> Vec<Span>;
 

@@ -74,6 +74,10 @@ pub(super) trait Tables: Send + Sync + 'static {
     fn reserve_bytes(&self, keys: usize) -> u64;
     /// What is wrong, apart from what `store` has returned. Never waits for the disk.
     fn trouble(&self) -> Option<Trouble>;
+    /// See [`Repair::is_damage_final`](super::Repair::is_damage_final).
+    fn is_damage_final(&self) -> bool {
+        false
+    }
     /// See [`Repair::verify_file`](super::Repair::verify_file).
     fn verify_file(&self, _after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
         Ok(None)
@@ -252,6 +256,10 @@ impl<T: Tables> Disk for Rounds<T> {
 
     fn verify_file(&self, after: Option<FileId>) -> Result<Option<VerifiedFile>, Error> {
         self.shared.tables.verify_file(after)
+    }
+
+    fn is_damage_final(&self) -> bool {
+        self.shared.tables.is_damage_final()
     }
 
     /// The worse of the rounds' trouble and the engine's.

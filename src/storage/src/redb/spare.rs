@@ -65,6 +65,8 @@ pub(super) struct Spare {
     has_last_update_failed: AtomicBool,
     /// Whether a rehearsal has found that the store would not open again. redb itself may still have those pages in its cache.
     has_found_damage: AtomicBool,
+    /// Whether the disk has answered a read of redb with an error, and not with wrong content.
+    has_disk_refused_read: AtomicBool,
 }
 
 impl Spare {
@@ -122,6 +124,10 @@ impl Spare {
 
     pub(super) fn has_found_damage(&self) -> bool {
         self.has_found_damage.load(Ordering::Acquire)
+    }
+
+    pub(super) fn has_disk_refused_read(&self) -> bool {
+        self.has_disk_refused_read.load(Ordering::Acquire)
     }
 
     /// Compares the spare blocks with the store's file. A damaged file `spare` is an error, too, and is written again.

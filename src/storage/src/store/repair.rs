@@ -37,6 +37,12 @@ impl Store {
         self.salvage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The hole of a complete copy in which a key lies. Also `None` while a salvage takes a step.
+    fn coming_hole_at(&self, key: &[u8]) -> Option<KeyRange> {
+        let salvage = self.salvage.try_lock().ok()?;
+        salvage.as_ref()?.final_holes()?.iter().find(|hole| hole.contains(key)).cloned()
+    }
+
     fn change_holes(&self, change: impl FnOnce(&Holes) -> Holes) -> Result<(), Error> {
         let mut hidden = self.hide();
         let holes = change(hidden.holes());
@@ -87,6 +93,10 @@ impl Repair for Store {
             watch.record();
         }
         self.damage.is_damaged()
+    }
+
+    fn is_damage_final(&self) -> bool {
+        self.disk.current().is_damage_final()
     }
 
     fn holes(&self) -> Vec<Span> {
@@ -279,6 +289,8 @@ impl Repair for Store {
 
     fn next_readable(&self, from: &Bytes) -> Result<Option<Bytes>, Error> {
         let hole = self.shown().holes().ranges().iter().find(|hole| hole.contains(from)).cloned();
+        // A search takes dozens of failed reads, and redb is opened again after each. A complete copy already has the answer.
+        let hole = hole.or_else(|| self.coming_hole_at(from));
         hole.map_or_else(|| end_of_damage(&WholeEngine(self), from), |hole| Ok(hole.to))
     }
 

@@ -2,7 +2,12 @@
 //!
 //! The update of the spare blocks reads from this mirror. So a sector that has gone bad under a running node does not spoil the copies.
 
-use std::{fs::File, io, os::unix::fs::MetadataExt, sync::Arc};
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::MetadataExt,
+    sync::{Arc, atomic::Ordering},
+};
 
 use ::redb::{BackendError, StorageBackend, backends::FileBackend};
 use bytes::Bytes;
@@ -96,7 +101,11 @@ impl StorageBackend for Watched {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.file.read(offset, out)
+        let read = self.file.read(offset, out);
+        if let Some(spare) = self.spare.as_ref().filter(|_| read.is_err()) {
+            spare.has_disk_refused_read.store(true, Ordering::Release);
+        }
+        read
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
