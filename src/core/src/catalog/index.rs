@@ -45,9 +45,9 @@ pub struct TableIndex {
     pub missing: BTreeSet<GroupId>,
     /// Whether it was added to an existing table.
     pub is_added: bool,
-    /// Whether damage has made the cluster build it again. Since format 17.
+    /// Whether the cluster is building it again because of damage. Since format 17.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_rebuilt: bool,
+    pub is_rebuilding: bool,
     /// Its provisioned throughput.
     pub throughput: Option<Throughput>,
     /// Its other capacities.
@@ -125,7 +125,7 @@ pub enum IndexCommand {
     Vector(VectorCommand),
     /// Replaces a damaged global index by an empty one, which then gets the items of its table. Since format 17.
     Rebuild {
-        /// The table that holds the index. The new index has another, so a repeated command does nothing.
+        /// The table that holds the index. The rebuilt index gets a new table id, so a repeated command does nothing.
         index: TableId,
     },
 }
@@ -157,6 +157,12 @@ impl Table {
     /// Whether an index that was added does not have all older items yet.
     pub(crate) fn builds_index(&self) -> bool {
         self.indexes.values().any(|index| !index.missing.is_empty()) || self.builds_vector_index()
+    }
+
+    /// The same without the indexes that the cluster rebuilds after damage. Further damage can keep such a rebuild from ending.
+    pub(super) fn builds_requested_index(&self) -> bool {
+        let mut requested = self.indexes.values().filter(|index| !index.is_rebuilding);
+        requested.any(|index| !index.missing.is_empty()) || self.builds_vector_index()
     }
 
     fn builds_vector_index(&self) -> bool {
@@ -231,6 +237,7 @@ impl Catalog {
                 for known in table.into_iter().flat_map(|table| table.indexes.values_mut()) {
                     if known.location == IndexLocation::Global(index) {
                         known.missing.remove(&source);
+                        known.is_rebuilding &= !known.missing.is_empty();
                     }
                 }
                 Ok(Outcome::Done)
@@ -327,9 +334,17 @@ impl Catalog {
         };
         if let Some(table) = self.tables.get_mut(&id) {
             table.index_revision += 1;
-            let is_rebuilt = false;
-            let index =
-                TableIndex { location, schema, number, missing, is_added, is_rebuilt, throughput, capacity };
+            let is_rebuilding = false;
+            let index = TableIndex {
+                location,
+                schema,
+                number,
+                missing,
+                is_added,
+                is_rebuilding,
+                throughput,
+                capacity,
+            };
             table.indexes.insert(name, index);
         }
     }
@@ -386,7 +401,7 @@ impl Catalog {
             return;
         };
         // Without `is_added`, the table would count as being created until the new index has leaders.
-        let index = TableIndex { is_added: true, is_rebuilt: true, ..index.clone() };
+        let index = TableIndex { is_added: true, is_rebuilding: true, ..index.clone() };
         self.rebuild_index(table.id, name.clone(), index, absent);
     }
 

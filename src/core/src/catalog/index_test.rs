@@ -173,6 +173,10 @@ fn a_damaged_index_is_rebuilt_once_while_its_table_stays_in_use() {
 
     assert_eq!(catalog.apply(rebuild()), Outcome::Done);
     assert_eq!(*table(&catalog), after);
+
+    lead_all(&mut catalog);
+    let deleted = catalog.apply(Command::DeleteTable { name: name("orders"), now_ms: 2 });
+    assert!(!matches!(deleted, Outcome::Refused(_)), "{deleted:?}");
 }
 
 #[test]

@@ -540,7 +540,10 @@ impl Catalog {
         if self.table(&name).is_some_and(|table| table.archiving.filled_by.is_some()) {
             return Err(Refusal::TableBusy { name, verb: "created".to_owned() });
         }
-        if self.table(&name).is_some_and(|table| table.builds_index() && !table.options.deletion_protected) {
+        if self
+            .table(&name)
+            .is_some_and(|table| table.builds_requested_index() && !table.options.deletion_protected)
+        {
             return Err(Refusal::TableBusy { name, verb: "indexed".to_owned() });
         }
         let new =

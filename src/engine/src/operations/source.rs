@@ -64,7 +64,7 @@ impl<'a> Source<'a> {
         refuse_vector_index(target, name, operation)?;
         let index = target.table().indexes.get(name).ok_or_else(|| no_index(name))?;
         if !index.missing.is_empty() {
-            return Err(invalid(format!("Cannot read from backfilling global secondary index: {name}")));
+            return Err(backfilling(name));
         }
         if matches!(index.location, IndexLocation::Global(_)) && consistent {
             return Err(invalid("Consistent reads are not supported on global secondary indexes"));
@@ -80,15 +80,13 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Why a read found nothing to read from, by a newer catalog: a global index may be deleted while its table stays.
+    /// Why a read found nothing to read from, by a newer catalog: a global index may be deleted or rebuilt while its table stays.
     pub(crate) fn explain(&self, error: Error, catalog: &Catalog) -> Error {
-        match (self, error) {
-            (Self::Index(target, name, _), Error::NotFound(_))
-                if catalog.tables.get(&target.id()).is_some_and(|table| table.deleted_ms.is_none()) =>
-            {
-                no_index(name)
-            }
-            (_, error) => error,
+        let (Self::Index(target, name, _), Error::NotFound(_)) = (self, &error) else { return error };
+        match catalog.tables.get(&target.id()).filter(|table| table.deleted_ms.is_none()) {
+            Some(table) if table.indexes.contains_key(*name) => backfilling(name),
+            Some(_) => no_index(name),
+            None => error,
         }
     }
 
@@ -327,6 +325,10 @@ pub(super) fn refuse_vector_index(target: &Target, index: &str, operation: &str)
         return Err(invalid(format!("{operation} operation not supported on this index type")));
     }
     Ok(())
+}
+
+fn backfilling(index: &str) -> Error {
+    invalid(format!("Cannot read from backfilling global secondary index: {index}"))
 }
 
 pub(super) fn no_index(name: &str) -> Error {
