@@ -7,6 +7,7 @@ import time
 from botocore.exceptions import ClientError
 from damage import (
     PAGE_BYTES,
+    BadDisk,
     create_brief,
     fill,
     findings,
@@ -32,7 +33,10 @@ HAS_SWITCHED = "the item store uses its new files"
 
 
 def lose_encrypted_item(node, table, id):
-    """Damages the page of an item on a stopped node, and starts it. The pages are encrypted, so this tries each."""
+    """Damages the page of an item on a stopped node, and starts it. Returns the page's offset in the file.
+
+    The pages are encrypted, so this tries each. The node's folder keeps the undamaged files as `intact`.
+    """
     intact = node.folder / "intact"
     shutil.copytree(node.data / "items", intact)
     for offset in range(PAGE_BYTES // 2, (intact / "redb/db").stat().st_size, PAGE_BYTES):
@@ -43,7 +47,7 @@ def lose_encrypted_item(node, table, id):
         try:
             without_retries(node).get_item(TableName=table, Key={"id": id})
         except ClientError:
-            return
+            return offset
         node.kill()
     raise AssertionError("no page has the item")
 
@@ -95,6 +99,47 @@ def test_an_encrypted_single_node_goes_on_after_a_write_that_its_damaged_files_c
         assert node.scan("kept", ConsistentRead=True) == kept
 
 
+def write_until_refused(node, table):
+    """Returns the items that the node has acknowledged."""
+    client = without_retries(node)
+    stored = []
+    with fails("ServiceUnavailable", "are damaged"):
+        for item in large_items(400):
+            client.put_item(TableName=table, Item=item)
+            stored.append(item)
+    assert "its damaged item store can store no more" in findings(node)["critical"]
+    return stored
+
+
+def test_an_encrypted_single_node_loses_nothing_if_a_sector_becomes_readable_again(tmp_path):
+    with Served(tmp_path, *store_flags("encrypted", tmp_path)) as node:
+        fill([node], "first", 4)
+        node.create(TableName="empty")
+        written = fill([node], "bad", 12)
+        fill([node], "last", 12)
+        first_id = stored_ids(node, "bad")[0]
+        stop(node)
+        offset = lose_encrypted_item(node, "bad", first_id)
+        node.kill()
+        shutil.rmtree(node.data / "items")
+        shutil.copytree(node.folder / "intact", node.data / "items")
+        disk = BadDisk(node)
+        disk.spoil_sector(node.data / "items/redb/db", offset)
+        node.restart()
+        assert readable_items(node, "bad", written) != written
+        wait_until_named(node, "bad")
+        stored = write_until_refused(node, "empty")
+
+        # A node that switches does so within these attempts.
+        refusals = node.log().count("could not write items to disk")
+        node.wait(lambda: node.log().count("could not write items to disk") > refusals + 5)
+        node.kill()
+        node.variables = {}
+        node.restart()
+        assert node.scan("bad", ConsistentRead=True) == written
+        assert node.scan("empty", ConsistentRead=True) == stored
+
+
 def test_an_encrypted_single_node_that_must_keep_its_damaged_files_says_why_it_takes_no_writes(tmp_path):
     with Served(tmp_path, *store_flags("encrypted", tmp_path)) as node:
         create_brief(node, "bad")
@@ -112,13 +157,7 @@ def test_an_encrypted_single_node_that_must_keep_its_damaged_files_says_why_it_t
 
         # The keys of a new table lie in between.
         later = node.create(TableName="later")
-        client = without_retries(node)
-        stored = []
-        with fails("ServiceUnavailable", "are damaged"):
-            for item in large_items(400):
-                client.put_item(TableName=later, Item=item)
-                stored.append(item)
-        assert "its damaged item store can store no more" in findings(node)["critical"]
+        stored = write_until_refused(node, later)
         assert HAS_SWITCHED not in node.log()
         assert node.scan(later, ConsistentRead=True) == stored
 

@@ -86,6 +86,7 @@ pub use reconcile::survivor::PartitionRecovery;
 pub(crate) use repair::indexes::note_blocked_feed;
 pub(crate) use repair::is_repair_stuck;
 pub(crate) use repair::parts_in;
+pub(crate) use repair::starvation::{Starvation, is_starved};
 pub use routing::attempts::with_caller_timeout;
 pub(crate) use routing::request::ItemPageRequest;
 pub use routing::request::Vitals;

@@ -15,7 +15,7 @@ use crate::{
 /// A certificate is reported from this long before it expires, ms: 14 days.
 const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3600 * 1000;
 
-const REPAIR_ADVICE: &str = "The node repairs that from the other replicas. Check its disk.";
+const REPAIR_ADVICE: &str = "The node is trying to repair that. Check its disk.";
 const LONE_REPAIR_ADVICE: &str =
     "The node is alone, so it can repair only damage outside of the log's entries. Check its disk.";
 const NO_REPAIR_ADVICE: &str = "Start the other nodes, if there are any. Otherwise check the disk, and see \"Damaged items that no other \
@@ -27,7 +27,10 @@ pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
     for (node, report) in &view.reports {
         let name = node_name(catalog, *node);
         let tables_of = |groups: &BTreeSet<GroupId>| table_names(catalog, view, groups.iter().copied());
-        findings.extend(of_items(&name, report, tables_of(&report.repair.lacking_items)));
+        let lacking = report.repair.lacking_items.iter().copied();
+        let (without_items, without_entries) =
+            lacking.partition(|group| report.repair.lacks_table_items(*group));
+        findings.extend(of_items(&name, report, tables_of(&without_items), tables_of(&without_entries)));
         let is_alone = catalog.nodes.len() == 1;
         findings.extend(of_log(&name, report, tables_of(&report.repair.lacking_entries), is_alone));
         findings.extend(
@@ -40,8 +43,13 @@ pub(super) fn findings(catalog: &Catalog, view: &ClusterView) -> Vec<Finding> {
     findings
 }
 
-/// `tables`: those whose items the repair has not found.
-fn of_items(name: &str, report: &NodeReport, tables: Option<String>) -> Option<Finding> {
+/// `tables`: those whose items the repair has not found. `indexed_tables`: those that lack only entries of local or vector indexes.
+fn of_items(
+    name: &str,
+    report: &NodeReport,
+    tables: Option<String>,
+    indexed_tables: Option<String>,
+) -> Option<Finding> {
     if !report.is_damaged {
         return None;
     }
@@ -63,7 +71,14 @@ fn of_items(name: &str, report: &NodeReport, tables: Option<String>) -> Option<F
     if let Some(tables) = tables {
         text += &format!(" The repair has found no good copy of some items of {tables}.");
     }
-    Some(finding(Severity::Critical, text, NO_REPAIR_ADVICE))
+    if let Some(tables) = indexed_tables {
+        text += &format!(
+            " A local or vector index of {tables} has entries without a good copy, but no item is missing there."
+        );
+    }
+    let failure =
+        report.repair.item_failure.as_ref().map(|reason| format!(" The last attempt has failed: {reason}."));
+    Some(finding(Severity::Critical, text, format!("{NO_REPAIR_ADVICE}{}", failure.unwrap_or_default())))
 }
 
 /// `tables`: those with unreadable entries. `is_alone`: the cluster has no other node.
@@ -187,8 +202,16 @@ mod tests {
     fn a_repair_without_room_says_how_much_space_it_needs() {
         let mut report = NodeReport { is_damaged: true, ..NodeReport::default() };
         report.repair.missing_bytes = 3 * 1024 * 1024 - 1;
-        let finding = of_items("node 1", &report, None).unwrap();
+        let finding = of_items("node 1", &report, None, None).unwrap();
         assert!(finding.advice.contains("needs 3 MiB more"), "{finding:?}");
+    }
+
+    #[test]
+    fn a_stuck_repair_says_what_it_waits_for() {
+        let mut report = NodeReport { is_damaged: true, ..NodeReport::default() };
+        report.repair.item_failure = Some("it may have lost expiry times".to_owned());
+        let finding = of_items("node 1", &report, None, None).unwrap();
+        assert!(finding.advice.ends_with("has failed: it may have lost expiry times."), "{finding:?}");
     }
 
     #[test]

@@ -200,9 +200,18 @@ impl Describer<'_> {
         };
         let is_leaderless = |group: &&GroupHealth| group.is_writable() && group.leader.is_none();
         let leaderless = self.partitions.iter().copied().filter(is_leaderless);
-        let (electing, blocked): (Vec<_>, Vec<_>) = leaderless.partition(can_elect);
+        let takes_writes = |group: &&GroupHealth| {
+            self.catalog.partitions.get(&group.group).is_none_or(|partition| !partition.is_split_complete())
+        };
+        let (current, split): (Vec<_>, Vec<_>) = leaderless.partition(takes_writes);
+        let (electing, blocked): (Vec<_>, Vec<_>) = current.into_iter().partition(can_elect);
 
         let mut findings = Vec::new();
+        if let Some(tables) = self.some_tables(&split) {
+            let text =
+                format!("No leader at the moment: readers may have to wait for older records of {tables}.");
+            findings.push(finding(Severity::Warning, text, "If that lasts, look at the nodes' logs."));
+        }
         if let Some(tables) = self.some_tables(&electing) {
             let text = format!("No leader at the moment: {tables} cannot be written.");
             let advice = "One is elected within seconds. If not, look at the nodes' logs.";

@@ -63,8 +63,8 @@ impl Fixture {
         }
     }
 
-    fn to_rebuild(&self, blocked_feeds: &[(GroupId, TableId)]) -> Vec<TableId> {
-        indexes_to_rebuild(&self.catalog, &self.view.reports, &blocked_feeds.iter().copied().collect())
+    fn to_rebuild(&self) -> Vec<TableId> {
+        indexes_to_rebuild(&self.catalog, &self.view.reports)
     }
 
     fn status(&self) -> String {
@@ -76,11 +76,11 @@ impl Fixture {
 fn an_index_is_rebuilt_only_if_most_replicas_run_and_all_of_those_lack_entries() {
     let mut fixture = Fixture::new();
     fixture.lose_items(&[1, 2], fixture.index_partition);
-    assert_eq!(fixture.to_rebuild(&[]), []);
+    assert_eq!(fixture.to_rebuild(), []);
     fixture.view.reports.remove(&NodeId(3));
-    assert_eq!(fixture.to_rebuild(&[]), [INDEX]);
+    assert_eq!(fixture.to_rebuild(), [INDEX]);
     fixture.view.reports.remove(&NodeId(2));
-    assert_eq!(fixture.to_rebuild(&[]), []);
+    assert_eq!(fixture.to_rebuild(), []);
 }
 
 #[test]
@@ -88,26 +88,40 @@ fn an_index_stays_if_its_table_has_lost_items_too() {
     let mut fixture = Fixture::new();
     fixture.lose_items(&[1, 2, 3], fixture.index_partition);
     fixture.lose_items(&[1, 2], fixture.table_partition);
-    assert_eq!(fixture.to_rebuild(&[]), [INDEX]);
+    assert_eq!(fixture.to_rebuild(), [INDEX]);
 
     fixture.report(3).repair.is_repairing_items = true;
-    assert_eq!(fixture.to_rebuild(&[]), [], "node 3 does not know yet what it lacks");
+    assert_eq!(fixture.to_rebuild(), [], "node 3 does not know yet what it lacks");
 
     fixture.report(3).repair.is_repairing_items = false;
     fixture.lose_items(&[3], fixture.table_partition);
-    assert_eq!(fixture.to_rebuild(&[]), []);
-    assert!(fixture.status().contains("Index orders.global is damaged on every running replica"));
+    assert_eq!(fixture.to_rebuild(), []);
+    assert!(fixture.status().contains("Index orders.global may miss updates"));
 }
 
 #[test]
 fn a_lost_entry_of_the_tables_log_matters_only_if_the_index_still_needs_it() {
     let mut fixture = Fixture::new();
-    let blocked = [(fixture.table_partition, INDEX)];
-    fixture.lose_entries(&[1, 2], fixture.table_partition);
-    assert_eq!(fixture.to_rebuild(&blocked), [], "node 3 can take over as the leader");
-    fixture.lose_entries(&[3], fixture.table_partition);
-    assert_eq!(fixture.to_rebuild(&blocked), [INDEX]);
-    assert_eq!(fixture.to_rebuild(&[]), []);
+    let source = fixture.table_partition;
+    fixture.lose_entries(&[1, 2], source);
+    fixture.report(1).repair.blocked_feeds.insert((source, INDEX));
+    assert_eq!(fixture.to_rebuild(), [], "node 3 can take over as the leader");
+    assert!(fixture.status().contains("Index orders.global may miss updates"));
+
+    fixture.lose_entries(&[3], source);
+    assert_eq!(fixture.to_rebuild(), [INDEX]);
+    fixture.report(1).repair.blocked_feeds.clear();
+    assert_eq!(fixture.to_rebuild(), []);
+}
+
+#[test]
+fn a_replica_that_cannot_catch_up_does_not_hold_up_a_rebuild() {
+    let mut fixture = Fixture::new();
+    let group = fixture.index_partition;
+    fixture.report(1).repair.stuck_followers.extend([(group, NodeId(2)), (group, NodeId(3))]);
+    assert_eq!(fixture.to_rebuild(), [], "nothing is damaged");
+    fixture.lose_items(&[1, 2], group);
+    assert_eq!(fixture.to_rebuild(), [INDEX]);
 }
 
 #[test]
@@ -116,9 +130,9 @@ fn a_lost_entry_of_the_indexes_log_matters_only_if_most_replicas_wait_for_it() {
     let group = fixture.index_partition;
     fixture.lose_entries(&[1, 2, 3], group);
     fixture.report(1).replicas.remove(&group);
-    assert_eq!(fixture.to_rebuild(&[]), []);
+    assert_eq!(fixture.to_rebuild(), []);
     fixture.report(2).replicas.remove(&group);
-    assert_eq!(fixture.to_rebuild(&[]), [INDEX]);
+    assert_eq!(fixture.to_rebuild(), [INDEX]);
 }
 
 #[test]
@@ -134,4 +148,8 @@ fn the_status_reports_a_rebuild_until_it_has_ended() {
         fixture.catalog.apply(Command::Index(IndexCommand::Copied { index: TableId(3), source }));
     }
     assert!(!fixture.status().contains(text));
+    assert!(
+        !fixture.catalog.tables[&TableId(1)].indexes["global"].is_rebuilding,
+        "a recovery has another cause"
+    );
 }

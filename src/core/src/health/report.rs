@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ScrubReport;
-use crate::model::id::{GroupId, NodeId};
+use crate::model::id::{GroupId, NodeId, TableId};
 
 /// What a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,9 +73,18 @@ pub struct RepairReport {
     /// The partitions of which the repair of its item store has not found all items so far.
     #[serde(default)]
     pub lacking_items: BTreeSet<GroupId>,
+    /// The partitions in which that repair lacks only entries of local or vector indexes, and no item of the table.
+    #[serde(default)]
+    pub lacking_only_indexes: BTreeSet<GroupId>,
+    /// Why the last attempt of that repair has failed.
+    #[serde(default)]
+    pub item_failure: Option<String>,
     /// The groups of which its log has unreadable entries.
     #[serde(default)]
     pub lacking_entries: BTreeSet<GroupId>,
+    /// Pairs of a partition that it leads and a global index, whose next change it cannot read from its log.
+    #[serde(default)]
+    pub blocked_feeds: BTreeSet<(GroupId, TableId)>,
     /// The partitions whose replicas here execute no new write, because damage of the log hides their recent writes.
     #[serde(default)]
     pub hidden_calls: BTreeSet<GroupId>,
@@ -88,6 +97,13 @@ pub struct RepairReport {
     pub is_log_repair_stuck: bool,
     /// The followers of its groups that are behind, and have long received nothing.
     pub stuck_followers: BTreeSet<(GroupId, NodeId)>,
+}
+
+impl RepairReport {
+    /// Whether a partition lacks more than entries of its local or vector indexes.
+    pub(super) fn lacks_table_items(&self, group: GroupId) -> bool {
+        self.lacking_items.contains(&group) && !self.lacking_only_indexes.contains(&group)
+    }
 }
 
 /// What a node reports about the archive.

@@ -5,7 +5,7 @@
 use tokio::{sync::oneshot, time::Duration};
 use watertable_storage::{Reclaimed, Trouble};
 
-use crate::node::Node;
+use crate::node::{Node, Starvation, is_starved};
 
 /// Pause between two checks for garbage in the item store, and between two steps of reclaiming it.
 const ITEMS_PAUSE: Duration = Duration::from_secs(1);
@@ -23,12 +23,18 @@ async fn check(node: &Node, interval: Duration) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut was_full = false;
     let mut has_failed = false;
+    let starvation = Starvation::of(node);
     loop {
         ticks.tick().await;
         let trouble = node.items().trouble();
         // A damaged store may no longer merge, and then at last takes no more flushes.
-        let is_starved = trouble == Some(Trouble::Full) || (trouble.is_some() && node.items().is_behind());
-        node.log().reserve(if is_starved { u64::MAX } else { node.items().reserve_bytes() });
+        let takes_no_more = trouble == Some(Trouble::Full) || (trouble.is_some() && node.items().is_behind());
+        let is_starved = takes_no_more && is_starved(&**node.items());
+        node.log().reserve(if takes_no_more { u64::MAX } else { node.items().reserve_bytes() });
+        // The reason is set before the log becomes full, and cleared only after the log has ceased to be.
+        if is_starved {
+            starvation.set(true);
+        }
         if let Some(Trouble::Failed(reason)) = trouble
             && !has_failed
             && !node.items().repair().has_damaged_files()
@@ -38,7 +44,11 @@ async fn check(node: &Node, interval: Duration) {
         }
         node.log().look_at_disk();
         let full = node.log().is_full();
+        starvation.set(is_starved);
         match (was_full, full) {
+            (false, true) if is_starved => {
+                tracing::warn!("the damaged item store can store no more: writes are refused, reads go on");
+            }
             (false, true) => tracing::warn!("the disk is full: writes are refused, reads go on"),
             (true, false) => tracing::info!("the disk has free space again: writes are accepted"),
             _ => {}

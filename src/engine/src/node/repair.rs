@@ -24,6 +24,7 @@ mod items;
 pub(super) mod overlap;
 mod quarantine;
 pub(super) mod refill;
+pub(super) mod starvation;
 mod uncounted;
 
 use std::{
@@ -37,12 +38,11 @@ use tokio::{sync::Notify, time::Instant};
 use watertable_core::{
     catalog::Partition,
     health::RepairReport,
-    model::id::{GroupId, NodeId, TableId},
-    partition::{Span, all_ranges},
+    model::id::{GroupId, NodeId},
+    partition::{Space, Span, all_ranges},
 };
-use watertable_storage::{Items, Trouble};
 
-use self::followers::FollowerWatch;
+use self::{followers::FollowerWatch, indexes::BlockedFeeds, starvation::Starvation};
 use super::{Node, Replica, routing::broadcast::NodeRequest};
 
 /// The pause before a repair that has failed is tried again.
@@ -59,6 +59,7 @@ pub(super) struct Repairs {
     items_due: Notify,
     log_due: Notify,
     indexes_due: Notify,
+    starvation: Starvation,
 }
 
 #[derive(Default)]
@@ -70,25 +71,37 @@ struct State {
     missing_bytes: u64,
     /// The partitions for which the last attempt has not found all items, each with the number of such attempts in a row.
     lacking_items: BTreeMap<GroupId, u32>,
+    /// Those of the partitions that lack only entries of local or vector indexes.
+    lacking_only_indexes: BTreeSet<GroupId>,
+    /// Why the last attempt to repair the item store has failed.
+    item_failure: Option<String>,
     stuck_followers: BTreeSet<(GroupId, NodeId)>,
     /// The replicas that have refused a snapshot because of the damaged files, each with its applied index at that time.
     behind_at: BTreeMap<GroupId, u64>,
     /// When the damaged files last kept a snapshot out, although their repair was stuck.
     snapshot_refused_at: Option<Instant>,
-    /// Pairs of a partition and a global index, whose next change this node has lately failed to read from its log.
-    blocked_feeds: BTreeSet<(GroupId, TableId)>,
+    blocked_feeds: BlockedFeeds,
 }
 
 impl State {
+    fn on_items_repaired(&mut self) {
+        self.item_failures = 0;
+        self.item_failure = None;
+        self.note_lacking_items(&BTreeSet::new());
+    }
+
     /// Forgets what the damaged files have caused, because the store has replaced them.
     fn on_switch(&mut self) {
-        self.item_failures = 0;
         self.behind_at.clear();
         self.snapshot_refused_at = None;
     }
 
-    /// Takes the partitions for which an attempt has not found all items.
-    fn note_lacking_items(&mut self, groups: BTreeSet<GroupId>) {
+    /// Takes the spaces of partitions in which an attempt has not found all items.
+    fn note_lacking_items(&mut self, spaces: &BTreeSet<(GroupId, Space)>) {
+        let groups: BTreeSet<GroupId> = spaces.iter().map(|(group, _)| *group).collect();
+        let beyond_indexes =
+            spaces.iter().filter(|(_, space)| !matches!(space, Space::Local(_) | Space::Vectors(_)));
+        self.lacking_only_indexes = &groups - &beyond_indexes.map(|(group, _)| *group).collect();
         let attempts = |group| self.lacking_items.get(&group).map_or(1, |earlier| earlier.saturating_add(1));
         self.lacking_items = groups.into_iter().map(|group| (group, attempts(group))).collect();
     }
@@ -113,13 +126,16 @@ pub(super) fn report(node: &Node) -> RepairReport {
     let lost_groups = node.log().lost_votes().into_iter().map(|(group, _)| group);
     let lost_ends = lost_groups.filter(|group| node.log().lost_end(*group).is_some()).collect();
     let with_hidden_calls = node.replicas_where(|replica| replica.calls.are_some_hidden());
-    let is_starved = is_starved_by_damage(&**node.items());
+    let is_starved = node.shared.repairs.starvation.is_reason();
     let lacking_entries = node.log().damaged_groups();
     let state = node.shared.repairs.state();
     RepairReport {
         lacking_items: state.lastingly_lacking_items(),
+        lacking_only_indexes: state.lacking_only_indexes.clone(),
+        item_failure: state.item_failure.clone(),
         is_starved,
         lacking_entries,
+        blocked_feeds: state.blocked_feeds.current(),
         hidden_calls: with_hidden_calls.iter().map(|replica| replica.group.id()).collect(),
         missing_bytes: state.missing_bytes,
         lost_ends,
@@ -128,12 +144,6 @@ pub(super) fn report(node: &Node) -> RepairReport {
         is_log_repair_stuck: state.log_failures >= FAILURES_MAX,
         stuck_followers: state.stuck_followers.clone(),
     }
-}
-
-/// Whether damage, and not a lack of space, keeps a store from taking more writes.
-pub(super) fn is_starved_by_damage(store: &dyn Items) -> bool {
-    let cannot_store = store.trouble().is_some_and(|trouble| trouble != Trouble::Full);
-    cannot_store && store.is_behind() && store.repair().has_damaged_files()
 }
 
 /// Whether a repair has failed so often that no replica seems to have the damaged data.
@@ -326,7 +336,8 @@ mod tests {
         for attempt in 0..FAILURES_MAX {
             assert_eq!(state.lastingly_lacking_items(), BTreeSet::new());
             let is_busy = attempt != 3;
-            state.note_lacking_items([GroupId(1)].into_iter().chain(is_busy.then_some(GroupId(2))).collect());
+            let groups = [GroupId(1)].into_iter().chain(is_busy.then_some(GroupId(2)));
+            state.note_lacking_items(&groups.map(|group| (group, Space::Items)).collect());
         }
         assert_eq!(state.lastingly_lacking_items(), [GroupId(1)].into());
     }

@@ -52,7 +52,7 @@ use self::{
     term::{Term, has_logged_indexes, shard_change},
     throttle::{EntryTimes, Limits, SLOW_ENTRY},
 };
-use super::{Error, Metrics, repair::is_starved_by_damage, shards::follow::IndexFeeds};
+use super::{Error, Metrics, Starvation, shards::follow::IndexFeeds};
 
 /// The responses to an entry are sent in parts of at least so many, and in at most so many parts.
 const RESPONSES_PER_PART: usize = 16;
@@ -70,6 +70,7 @@ pub(super) struct Context {
     pub reporter: Reporter,
     pub metrics: Arc<Metrics>,
     pub index_feeds: Arc<IndexFeeds>,
+    pub starvation: Starvation,
     pub batcher: Arc<WriteBatcher>,
 }
 
@@ -598,11 +599,7 @@ impl ReplicaLoop {
 
     /// The error for a write while the log is full. The log also counts as full while a damaged store takes no writes.
     fn full_disk_error(&self) -> Error {
-        if is_starved_by_damage(&*self.context.items) {
-            Error::Damaged.or_unavailable()
-        } else {
-            Error::DiskFull
-        }
+        if self.context.starvation.is_reason() { Error::Damaged.or_unavailable() } else { Error::DiskFull }
     }
 
     /// Whether global indexes are too far behind to take more writes.

@@ -340,10 +340,18 @@ impl Delivery {
 
     fn on_store_failed(&mut self, error: &Error) {
         const FULL: &str = "delivery waits for space: the disk is full, so the next batch cannot be logged";
+        const DAMAGED: &str =
+            "delivery waits for a repair: data are damaged, so the next batch cannot be logged";
         self.has_read = true;
-        let is_shown = self.trouble.as_ref().is_some_and(|trouble| !trouble.is_over && trouble.error == FULL);
-        if matches!(error, Error::DiskFull) && !self.unstored.is_empty() && !is_shown {
-            self.trouble = Some(Trouble::new(FULL.to_owned(), self.feeds.node.now_ms()));
+        let reason = match error {
+            Error::DiskFull => FULL,
+            error if error.is_damage() => DAMAGED,
+            _ => return,
+        };
+        let is_shown =
+            self.trouble.as_ref().is_some_and(|trouble| !trouble.is_over && trouble.error == reason);
+        if !self.unstored.is_empty() && !is_shown {
+            self.trouble = Some(Trouble::new(reason.to_owned(), self.feeds.node.now_ms()));
         }
     }
 

@@ -18,7 +18,7 @@ use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timi
 
 use super::{birth, hidden_calls, unapplied};
 use crate::node::{
-    Node,
+    Node, Starvation,
     replica::{Context, PartitionView, ReplicaLoop},
 };
 
@@ -111,6 +111,7 @@ pub(super) async fn start_replica(
         reporter: shared.reporter.clone(),
         metrics: shared.metrics.clone(),
         index_feeds: shared.index_feeds.clone(),
+        starvation: Starvation::of(node),
         batcher: sibling.map_or_else(Arc::default, |sibling| sibling.batcher.clone()),
     };
     let (replica_loop, replica) = ReplicaLoop::new(context, view, member);

@@ -15,9 +15,10 @@ use watertable_storage::{self as storage, ItemPage, Repair, next_key};
 use super::{
     counts::is_counted,
     is_item_repair_stuck,
-    items::{is_starved, on_store},
+    items::on_store,
     overlap::{Backoff, parts_in_space},
     refill::{self, PAGE_BYTES},
+    starvation::{cannot_store, is_starved},
 };
 use crate::node::Node;
 
@@ -34,7 +35,8 @@ struct Hole {
     is_only_replica: bool,
     /// Whether the partition's count shows that keys are missing.
     is_loss_proved: bool,
-    is_encrypted: bool,
+    /// See [`Repair::is_damage_final`].
+    is_damage_final: bool,
 }
 
 /// What a switch needs for a hole.
@@ -52,11 +54,13 @@ impl Hole {
         if !self.is_only_replica {
             return Need::Survivors;
         }
-        // After the switch, nothing refills the hole of an only replica. So nothing may be able to end that hole before the switch
-        // either. A hole without a count ends once nothing needs its keys. A start of fjall may restore the damaged block from parity.
-        let is_lost_for_good = is_counted(self.space) && self.is_loss_proved && self.is_encrypted;
+        // A switch is final, and nothing refills the hole of an only replica afterwards. So the hole's keys must be lost for good.
+        // A hole in a space without a count never qualifies: that hole ends by itself once nothing needs its keys.
+        let is_lost_for_good = is_counted(self.space) && self.is_loss_proved && self.is_damage_final;
+        if !is_lost_for_good {
+            return Need::DamagedFiles;
+        }
         match self.space {
-            _ if !is_lost_for_good => Need::DamagedFiles,
             // Clients read these entries only in ranges, which fail in a hole anyway.
             Space::Local(_) | Space::Vectors(_) => Need::Nothing,
             _ => Need::Survivors,
@@ -69,8 +73,8 @@ pub(super) fn is_needed(node: &Node) -> bool {
     let refused_at = node.shared.repairs.state().snapshot_refused_at;
     let awaits_snapshot = refused_at.is_some_and(|at| at.elapsed() < SNAPSHOT_WAIT);
     // After one failed flush, redb stores nothing more. There is no reason to wait until memory is full.
-    let has_stopped_storing = node.is_encrypted() && node.items().trouble().is_some();
-    is_item_repair_stuck(node) && (awaits_snapshot || has_stopped_storing || is_starved(node))
+    let has_stopped_storing = node.is_encrypted() && cannot_store(&**node.items());
+    is_item_repair_stuck(node) && (awaits_snapshot || has_stopped_storing || is_starved(&**node.items()))
 }
 
 /// Makes the copy serve every item that clients can read now. Returns whether the store may then switch.
@@ -92,7 +96,7 @@ pub(super) async fn prepare(
                 is_only_replica: partition.holders() == [node.id()],
                 is_loss_proved: lacking.contains(&partition.group)
                     && backoff.was_incomplete(partition.group, space),
-                is_encrypted: node.is_encrypted(),
+                is_damage_final: node.items().repair().is_damage_final(),
             };
             match hole.need() {
                 Need::DamagedFiles if !parts.is_empty() => return Ok(false),
@@ -106,7 +110,7 @@ pub(super) async fn prepare(
 
 /// Puts the readable items of some coming holes into the copy, and ends the holes at their keys. Returns `false` if there are too many
 /// such items, or if the store was busy.
-fn cut_out_survivors(store: &dyn Repair, holes: Vec<Span>) -> Result<bool, storage::Error> {
+pub(super) fn cut_out_survivors(store: &dyn Repair, holes: Vec<Span>) -> Result<bool, storage::Error> {
     let mut survivors = Vec::new();
     for hole in holes {
         let mut rest = Some(hole);
@@ -131,7 +135,7 @@ mod tests {
     use super::*;
 
     const LOST: Hole =
-        Hole { space: Space::Items, is_only_replica: true, is_loss_proved: true, is_encrypted: true };
+        Hole { space: Space::Items, is_only_replica: true, is_loss_proved: true, is_damage_final: true };
 
     #[test]
     fn only_index_entries_that_no_other_replica_can_want_stay_hidden() {
@@ -145,7 +149,7 @@ mod tests {
     fn an_only_replica_keeps_its_files_while_the_hole_may_still_end() {
         let uncertain = [
             Hole { is_loss_proved: false, ..LOST },
-            Hole { is_encrypted: false, ..LOST },
+            Hole { is_damage_final: false, ..LOST },
             Hole { space: Space::Decisions, ..LOST },
         ];
         for hole in uncertain {

@@ -9,7 +9,7 @@ use watertable_storage::{self as storage, Repair, Salvaged};
 use super::{
     FAILURES_MAX, RETRY_PAUSE, early_switch, is_item_repair_stuck,
     overlap::{self, Backoff, Unsecured},
-    quarantine, refill,
+    quarantine, refill, starvation,
 };
 use crate::node::Node;
 
@@ -42,8 +42,7 @@ pub(super) async fn run(node: Node) {
     loop {
         repairs.items_due.notified().await;
         let Err(reason) = repair(&node, &mut attempts, &mut backoff).await else {
-            repairs.state().item_failures = 0;
-            repairs.state().lacking_items.clear();
+            repairs.state().on_items_repaired();
             continue;
         };
         let failures = repairs.state().item_failures;
@@ -51,6 +50,7 @@ pub(super) async fn run(node: Node) {
             tracing::warn!(reason, "could not repair the item store; retrying");
         }
         repairs.state().item_failures = failures.saturating_add(1);
+        repairs.state().item_failure = Some(reason);
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
@@ -121,10 +121,8 @@ fn missing_bytes(node: &Node) -> u64 {
     (node.items().size_bytes() + SPARE_BYTES).saturating_sub(node.log().free_bytes())
 }
 
-/// Whether the damaged files take no more writes, so that those pile up in memory. A B-tree must read a page to write to it, and an
-/// LSM tree must merge its tables.
-pub(super) fn is_starved(node: &Node) -> bool {
-    node.items().trouble().is_some() && node.items().is_behind()
+fn is_starved(node: &Node) -> bool {
+    starvation::is_starved(&**node.items())
 }
 
 async fn copy(node: &Node) -> Result<(), String> {
@@ -147,7 +145,7 @@ async fn copy(node: &Node) -> Result<(), String> {
 
 /// Errors: why the copy must not be put in use yet.
 async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
-    secure_holes(node, backoff).await?;
+    check_switch(node, backoff).await?;
     let mut has_verified = false;
     while let Some(bytes) = on_store(node, |store| store.verify_copy()).await? {
         has_verified = true;
@@ -156,18 +154,20 @@ async fn prepare_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String
         }
     }
     // The verification may have taken long, and a donor may have failed meanwhile.
-    if has_verified { secure_holes(node, backoff).await } else { Ok(()) }
+    if has_verified { check_switch(node, backoff).await } else { Ok(()) }
 }
 
 /// Has the copy's holes filled, or checks that other replicas can refill them. Errors: why a hole would stay.
 ///
 /// A hole is wider than its damage: it also has the items that other files of the engine keep between the same keys. The damaged
 /// files can still serve those by their keys. So they stay in use for as long as they take writes, unless an `early_switch` is due.
-async fn secure_holes(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
+async fn check_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String> {
     cancel_if_packed(node).await?;
     let holes = coming_holes(node).await?.ok_or("the copy was cancelled")?;
     // Nobody could refill a hole of an only replica, so starvation alone is no reason to switch there.
     if is_starved(node) && !has_only_replica(node) {
+        // The other replicas may be about to do the same. This node switches even if it has too many survivors to keep.
+        on_store(node, move |store| early_switch::cut_out_survivors(store, holes)).await?;
         return Ok(());
     }
     let Some(Unsecured { partitions, reason }) = overlap::secure_holes(node, &holes, backoff).await? else {

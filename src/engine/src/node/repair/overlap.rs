@@ -159,15 +159,15 @@ pub(super) async fn secure_holes(
             }
             unsecured.insert(owner.group);
             if is_counted(space) {
-                lacking.insert(owner.group);
+                lacking.insert((owner.group, space));
             }
             if let Failure::NoDonor(_) = failure {
                 break;
             }
         }
     }
-    backoff.pauses.retain(|(group, _), _| lacking.contains(group));
-    node.shared.repairs.state().note_lacking_items(lacking);
+    backoff.pauses.retain(|(group, _), _| lacking.iter().any(|(other, _)| other == group));
+    node.shared.repairs.state().note_lacking_items(&lacking);
     owners.retain(|owner| unsecured.contains(&owner.group));
     Ok(first_reason.map(|reason| Unsecured { partitions: owners, reason }))
 }

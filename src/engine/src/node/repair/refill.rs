@@ -23,14 +23,14 @@ use tokio::time::{Instant, timeout};
 use watertable_core::{
     catalog::Partition,
     model::id::GroupId,
-    partition::{Span, all_ranges},
+    partition::{Space, Span, all_ranges},
 };
 use watertable_raft::{PartitionState, read_partition_state};
 use watertable_storage::{Items, ItemsView, Repair, next_key};
 
 use super::{
-    FETCH_TIMEOUT, donors, intersection, is_item_repair_stuck, items::on_store, needs_snapshot, parts_in,
-    wake_everywhere,
+    FETCH_TIMEOUT, donors, intersection, is_item_repair_stuck, items::on_store, needs_snapshot,
+    overlap::parts_in_space, wake_everywhere,
 };
 use crate::node::{
     Error, Node, Replica,
@@ -177,15 +177,17 @@ pub(super) async fn refill_all(node: &Node) -> Result<(), String> {
     let mut result = Ok(());
     let mut lacking = BTreeSet::new();
     for owner in owners {
-        for part in parts_in(&owner, &holes) {
-            if let Err(reason) = refill(node, owner.group, part).await {
-                wake_everywhere(node, vec![owner.group]);
-                lacking.insert(owner.group);
+        for space in Space::all() {
+            for part in parts_in_space(&owner, space, &holes) {
+                let Err(reason) = refill(node, owner.group, part).await else { continue };
+                if lacking.insert((owner.group, space)) {
+                    wake_everywhere(node, vec![owner.group]);
+                }
                 result = Err(format!("partition {}: {reason}", owner.group));
             }
         }
     }
-    node.shared.repairs.state().note_lacking_items(lacking);
+    node.shared.repairs.state().note_lacking_items(&lacking);
     result
 }
 
@@ -367,6 +369,9 @@ async fn fetch(node: &Node, group: GroupId, request: GetStoredItems) -> Result<P
             }
             Err(error) => reasons.push(format!("node {donor}: {error}")),
         }
+    }
+    if reasons.is_empty() {
+        reasons.push("none is running".to_owned());
     }
     let reason = format!("no other replica has sent the missing items ({})", reasons.join("; "));
     Err(NoPage { reason, damage_ends })
