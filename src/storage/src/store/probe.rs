@@ -19,6 +19,9 @@ use crate::{
 /// How many bytes of a key are taken as its number: at least, and at most.
 const WIDTH_MIN: usize = 48;
 const WIDTH_MAX: usize = 128;
+/// Within this many first bytes of a key, the distances only double. These bytes hold the table and the first byte of the hash. A
+/// longer step could lead from one table's damaged block to another table's, past all readable items in between.
+const FINE_BYTES: usize = 9;
 /// The steps of the bisection. The caller finds the exact end by reading backward.
 const BISECTIONS: usize = 24;
 
@@ -86,7 +89,7 @@ fn find_readable<E>(
             break;
         }
         unreadable = candidate;
-        bit += 8;
+        bit += if bit < 8 * (width - FINE_BYTES) { 8 } else { 1 };
     }
     for bit in (0..bit).rev().take(BISECTIONS) {
         let Some(candidate) = add_power_of_two(&unreadable, bit) else { continue };
@@ -139,6 +142,15 @@ mod tests {
             "{found:?}"
         );
         assert!(tries <= WIDTH_MIN + BISECTIONS, "{tries}");
+    }
+
+    #[test]
+    fn the_search_does_not_step_over_the_rest_of_a_table_into_damage_of_the_next() {
+        let key = |table: u64, hash: u8| [&table.to_be_bytes()[..], &[hash]].concat();
+        let is_damaged =
+            |tried: &[u8]| (1..=2).any(|table| (key(table, 100)..key(table, 110)).contains(&tried.to_vec()));
+        let Ok(found) = find_readable(&key(1, 100), |tried| Ok::<_, Infallible>(!is_damaged(tried)));
+        assert!(found.unwrap().starts_with(&key(1, 110)));
     }
 
     #[test]
