@@ -107,7 +107,13 @@ impl Proof {
             found += count_keys(copy, &range_of(space, partition.table, partition.range))?;
         }
         if found != expected {
-            return Err(format!("its replicas can read only {found} of {expected} items"));
+            let keys = match space {
+                Space::Local(_) => "entries of a local index",
+                Space::Vectors(_) => "entries of a vector index",
+                Space::Locks => "locks",
+                _ => "items",
+            };
+            return Err(format!("its replicas can read only {found} of {expected} {keys}"));
         }
         Ok(())
     }

@@ -105,29 +105,47 @@ pub(super) async fn prepare(
             }
         }
     }
-    on_store(node, move |store| cut_out_survivors(store, searched)).await
+    keep_survivors(node, searched).await
 }
 
 /// Puts the readable items of some coming holes into the copy, and ends the holes at their keys. Returns `false` if there are too many
-/// such items, or if the store was busy.
-pub(super) fn cut_out_survivors(store: &dyn Repair, holes: Vec<Span>) -> Result<bool, storage::Error> {
+/// such items. Errors: the caller must try again before it switches.
+pub(super) async fn keep_survivors(node: &Node, holes: Vec<Span>) -> Result<bool, String> {
+    match on_store(node, move |store| cut_out_survivors(store, holes)).await? {
+        Cut::Done => Ok(true),
+        Cut::TooMany => Ok(false),
+        Cut::Busy => Err("the store is busy".to_owned()),
+    }
+}
+
+/// How an attempt to cut the survivors out of some holes has ended.
+enum Cut {
+    Done,
+    TooMany,
+    Busy,
+}
+
+fn cut_out_survivors(store: &dyn Repair, holes: Vec<Span>) -> Result<Cut, storage::Error> {
     let mut survivors = Vec::new();
     for hole in holes {
         let mut rest = Some(hole);
         while let Some(range) = rest {
             if !store.begin_refill(&range) {
-                return Ok(false);
+                return Ok(Cut::Busy);
             }
             let ItemPage { items, end } = store.readable_items(&range, PAGE_BYTES)?;
             survivors.extend(items.iter().map(|(key, _)| (key.clone(), Some(next_key(key)))));
-            if survivors.len() > SURVIVORS_MAX || !store.fill_copy(&items)? {
-                return Ok(false);
+            if survivors.len() > SURVIVORS_MAX {
+                return Ok(Cut::TooMany);
+            }
+            if !store.fill_copy(&items)? {
+                return Ok(Cut::Busy);
             }
             rest = refill::remainder(range, end);
         }
     }
     store.close_coming_holes(&survivors);
-    Ok(true)
+    Ok(Cut::Done)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ const SALVAGE_PAUSE: Duration = Duration::from_secs(600);
 
 const SWITCH_PAUSE: Duration = Duration::from_millis(500);
 const NO_ROOM: &str = "the disk has no room for a copy";
-const ONLY_REPLICA: &str = "it has the only replica of some partitions, and a copy would lack items";
+const ONLY_REPLICA: &str = "it has the only replica of some partitions, and a copy would be incomplete";
 
 /// What earlier attempts to repair the store have shown.
 #[derive(Default)]
@@ -167,7 +167,7 @@ async fn check_switch(node: &Node, backoff: &mut Backoff) -> Result<(), String> 
     // Nobody could refill a hole of an only replica, so starvation alone is no reason to switch there.
     if is_starved(node) && !has_only_replica(node) {
         // The other replicas may be about to do the same. This node switches even if it has too many survivors to keep.
-        on_store(node, move |store| early_switch::cut_out_survivors(store, holes)).await?;
+        early_switch::keep_survivors(node, holes).await?;
         return Ok(());
     }
     let Some(Unsecured { partitions, reason }) = overlap::secure_holes(node, &holes, backoff).await? else {
