@@ -273,7 +273,7 @@ def test_a_snapshot_that_meets_damage_does_not_cost_the_other_tables(tmp_path):
     with behind.again():
         assert behind.scan("kept", ConsistentRead=True) == KEPT
         # The item would be hidden with the damaged ones.
-        with fails("ServiceUnavailable", "are damaged"):
+        with fails("ThrottlingException", "unavailable"):
             without_retries(behind).put_item(TableName="bad", Item=items("new")[0])
 
 
