@@ -30,17 +30,17 @@ use super::{
 
 /// Reads the state of a partition from a view of the items.
 pub fn read_partition_state(view: &dyn ItemsView, group: GroupId) -> io::Result<PartitionState> {
-    let Some(stored) = view.state(group).map_err(io::Error::other)? else {
-        return Ok(PartitionState::default());
-    };
-    Ok(Persisted::decode(&stored)?.state)
+    decode_state(view.state(group).map_err(io::Error::other)?)
 }
 
-/// The present state of a partition. With redb, a read of a view fails if another read has met damage. This read is tried again.
+/// The present state of a partition. With redb, a view fails once any other read has met damage. This function uses no view, so the
+/// store can repeat the read.
 pub fn read_present_state(items: &dyn Items, group: GroupId) -> io::Result<PartitionState> {
-    let Some(stored) = items.state(group).map_err(io::Error::other)? else {
-        return Ok(PartitionState::default());
-    };
+    decode_state(items.state(group).map_err(io::Error::other)?)
+}
+
+fn decode_state(stored: Option<Bytes>) -> io::Result<PartitionState> {
+    let Some(stored) = stored else { return Ok(PartitionState::default()) };
     Ok(Persisted::decode(&stored)?.state)
 }
 
