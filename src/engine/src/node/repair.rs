@@ -10,7 +10,7 @@
 //!                     or `overlap` if those are damaged in the same range)
 //!                     If some items have no good copy, the new files serve the other partitions meanwhile (see also `early_switch`).
 //!              log:   the missing entries from other replicas (`entries`)
-//!              a global index that neither can repair is built again from its table (`indexes`)
+//!              a global index that no replica can repair is built again from its table (`indexes`)
 //! ```
 //!
 //! The replicas keep running meanwhile. They vote and apply entries, for as long as the damaged files take writes.
@@ -76,8 +76,8 @@ struct State {
     /// Why the last attempt to repair the item store has failed.
     item_failure: Option<String>,
     stuck_followers: BTreeSet<(GroupId, NodeId)>,
-    /// The replicas that have refused a snapshot because of the damaged files, each with its applied index at that time.
-    behind_at: BTreeMap<GroupId, u64>,
+    /// The replicas that were offered a snapshot while the files were damaged, each with its applied index at that time.
+    applied_at_offer: BTreeMap<GroupId, u64>,
     /// When the damaged files last kept a snapshot out, although their repair was stuck.
     snapshot_refused_at: Option<Instant>,
     blocked_feeds: BlockedFeeds,
@@ -92,16 +92,19 @@ impl State {
 
     /// Forgets what the damaged files have caused, because the store has replaced them.
     fn on_switch(&mut self) {
-        self.behind_at.clear();
+        self.applied_at_offer.clear();
         self.snapshot_refused_at = None;
     }
 
     /// Takes the spaces of partitions in which an attempt has not found all items.
     fn note_lacking_items(&mut self, spaces: &BTreeSet<(GroupId, Space)>) {
         let groups: BTreeSet<GroupId> = spaces.iter().map(|(group, _)| *group).collect();
-        let beyond_indexes =
-            spaces.iter().filter(|(_, space)| !matches!(space, Space::Local(_) | Space::Vectors(_)));
-        self.lacking_only_indexes = &groups - &beyond_indexes.map(|(group, _)| *group).collect();
+        self.lacking_only_indexes = groups.clone();
+        for (group, space) in spaces {
+            if !matches!(space, Space::Local(_) | Space::Vectors(_)) {
+                self.lacking_only_indexes.remove(group);
+            }
+        }
         let attempts = |group| self.lacking_items.get(&group).map_or(1, |earlier| earlier.saturating_add(1));
         self.lacking_items = groups.into_iter().map(|group| (group, attempts(group))).collect();
     }
@@ -126,7 +129,7 @@ pub(super) fn report(node: &Node) -> RepairReport {
     let lost_groups = node.log().lost_votes().into_iter().map(|(group, _)| group);
     let lost_ends = lost_groups.filter(|group| node.log().lost_end(*group).is_some()).collect();
     let with_hidden_calls = node.replicas_where(|replica| replica.calls.are_some_hidden());
-    let is_starved = node.shared.repairs.starvation.is_reason();
+    let is_starved = node.shared.repairs.starvation.explains_full_log();
     let lacking_entries = node.log().damaged_groups();
     let state = node.shared.repairs.state();
     RepairReport {
@@ -162,7 +165,7 @@ pub(super) async fn is_damage_in_the_way(node: &Node, group: GroupId) -> bool {
         return false;
     }
     if let Some(replica) = node.replica(group) {
-        node.shared.repairs.state().behind_at.insert(group, replica.applied_index());
+        node.shared.repairs.state().applied_at_offer.insert(group, replica.applied_index());
     }
     let catalog = node.catalog();
     let Some(partition) = catalog.partitions.get(&group).filter(|_| is_item_repair_stuck(node)) else {
@@ -178,10 +181,10 @@ pub(super) async fn is_damage_in_the_way(node: &Node, group: GroupId) -> bool {
     !is_clear
 }
 
-/// Whether a replica has refused a snapshot, and has applied nothing since.
+/// Whether a replica was offered a snapshot, and has applied nothing since.
 fn needs_snapshot(node: &Node, replica: &Replica) -> bool {
-    let behind_at = node.shared.repairs.state().behind_at.get(&replica.group.id()).copied();
-    behind_at == Some(replica.applied_index())
+    let applied_at_offer = node.shared.repairs.state().applied_at_offer.get(&replica.group.id()).copied();
+    applied_at_offer == Some(replica.applied_index())
 }
 
 fn is_item_repair_stuck(node: &Node) -> bool {

@@ -599,7 +599,11 @@ impl ReplicaLoop {
 
     /// The error for a write while the log is full. The log also counts as full while a damaged store takes no writes.
     fn full_disk_error(&self) -> Error {
-        if self.context.starvation.is_reason() { Error::Damaged.or_unavailable() } else { Error::DiskFull }
+        if self.context.starvation.explains_full_log() {
+            Error::Damaged.or_unavailable()
+        } else {
+            Error::DiskFull
+        }
     }
 
     /// Whether global indexes are too far behind to take more writes.

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::node::Node;
 
-/// A replica counts as waiting for a snapshot for this long after a refusal. Its leader offers one more often.
+/// A replica counts as waiting for a snapshot for this long after a refusal. Its leader repeats the offer much sooner.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(60);
 /// With more survivors than this, the damaged files stay. Each survivor divides a hole, and each attempt of the repair asks the other
 /// replicas for every part.

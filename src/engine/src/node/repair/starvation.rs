@@ -30,11 +30,11 @@ impl Starvation {
         node.shared.repairs.starvation.clone()
     }
 
-    pub(crate) fn set(&self, is_reason: bool) {
-        self.0.store(is_reason, Ordering::Release);
+    pub(crate) fn set(&self, explains_full_log: bool) {
+        self.0.store(explains_full_log, Ordering::Release);
     }
 
-    pub(crate) fn is_reason(&self) -> bool {
+    pub(crate) fn explains_full_log(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 }
