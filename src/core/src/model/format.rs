@@ -19,7 +19,13 @@ use serde::{Deserialize, Serialize};
 use super::unpack::Decoder;
 
 /// The newest format that this version knows. It writes all values in this format.
-pub const NEWEST: u8 = SEQUENTIAL_ACKNOWLEDGEMENTS;
+pub const NEWEST: u8 = 18;
+/// The first format in which triggers and consumers hold their unread records, and their losses stay until they are dismissed.
+pub const BACKLOGS: u8 = 18;
+/// The first format in which a default read sees every acknowledged write, and a table can opt into local reads.
+pub const FRESH_READS: u8 = 18;
+/// The first format in which a saved position names the history of its log.
+pub const HISTORIES: u8 = 18;
 /// The first format in which a trigger has a time for outages and a client certificate.
 pub const WEBHOOKS: u8 = 17;
 /// The first format in which the archive has triggers, consumers and access keys, and a restore can bring them back.
