@@ -582,10 +582,28 @@ impl Group {
 
     /// Presents the next snapshot at `floor`, and trims the log there. The items must already be flushed up to there.
     pub async fn set_floor(&self, floor: Position) -> bool {
+        let is_forgotten = self.has_forgotten_purge(floor);
         let set = self
             .raft
             .with_state_machine(move |adapter| Box::pin(async move { adapter.machine.set_floor(floor) }));
-        set.await.is_ok() && self.raft.trigger().snapshot().await.is_ok()
+        if set.await.is_err() {
+            return false;
+        }
+        if is_forgotten {
+            // Nothing reads these entries: the call above has waited for the former leader's replication to end, and a later
+            // leader sends no entry whose purge is scheduled.
+            self.log.trim(floor);
+        }
+        self.raft.trigger().snapshot().await.is_ok()
+    }
+
+    /// Whether openraft has scheduled a purge up to `floor`, and may never execute it.
+    ///
+    /// A leader postpones a purge while the entries are in flight to a follower. If it then loses its leadership, openraft
+    /// tries again only with a newer snapshot, which an idle group never has.
+    fn has_forgotten_purge(&self, floor: Position) -> bool {
+        let snapshot = self.raft.data_metrics().borrow_watched().snapshot.as_ref().map(position);
+        snapshot >= Some(floor) && self.status().role != Role::Leader
     }
 
     /// See [`StateMachine::hand_over`].

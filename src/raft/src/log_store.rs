@@ -257,6 +257,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
 }
 
 impl LogReader {
+    /// Trims the log without waiting for the result. Only for entries that openraft has scheduled to purge.
+    pub(crate) fn trim(&self, upto: Position) {
+        aside(|| self.log.trim(self.group, upto, Box::new(drop)));
+    }
+
     /// The last position in the log.
     pub(super) fn last(&self) -> Option<Position> {
         self.log.state(self.group)?.last
