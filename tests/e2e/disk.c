@@ -2,6 +2,7 @@
 
 #define _GNU_SOURCE
 #include <dirent.h>
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -11,6 +12,7 @@
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -111,4 +113,17 @@ int fsync(int fd) {
 int fdatasync(int fd) {
     save(fd);
     return syscall(SYS_fdatasync, fd);
+}
+
+/* While the file DISK_FREE exists, it holds the MiB that every disk says are free. */
+int statvfs(const char *path, struct statvfs *found) {
+    int (*next)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");
+    int result = next(path, found);
+    const char *name = getenv("DISK_FREE");
+    FILE *file = name && result == 0 ? fopen(name, "r") : NULL;
+    unsigned long mib = 0;
+    if (!file) return result;
+    if (fscanf(file, "%lu", &mib) == 1) found->f_bavail = found->f_bfree = (mib << 20) / found->f_frsize;
+    fclose(file);
+    return result;
 }

@@ -17,7 +17,7 @@ const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
 fn compile(library: &Path) {
-    let built = run(Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-o"]).arg(library), "");
+    let built = run(Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-ldl", "-o"]).arg(library), "");
     assert!(built.status.success(), "{SOURCE} does not compile: {}", built.stderr);
 }
 
@@ -41,6 +41,7 @@ impl Machine {
             ("DISK_DATA", "data"),
             ("DISK_SYNCED", "synced"),
             ("DISK_FAULT", "fault"),
+            ("DISK_FREE", "free"),
         ];
         node.env = env.map(|(name, file)| (name.to_owned(), root.join(file).display().to_string())).into();
         node.flags = vec!["--engine".into(), engine.into()];
@@ -280,4 +281,30 @@ async fn a_split_waits_for_replicas_that_have_not_applied_their_log() {
     let is_split = async || client.describe_table(&table).await.ok().filter(|it| it.partitions.len() == 2);
     until("the split", is_split).await;
     client.put_item(&table, &item(200), WriteOptions::default()).await.expect("a child takes it");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn unread_records_give_way_before_the_disk_is_full() {
+    let machine = Machine::start("fjall").await;
+    let (client, cluster) = (&machine.client, &machine.cluster);
+    let table = machine.create("users", Some(StreamViewType::NewImage)).await;
+    let [second, hour] = [1, 3600].map(std::time::Duration::from_secs);
+    client.update_retention_and_backlog(&table, second, Some(hour), false).await.expect("it is set");
+    let endpoint = format!("http://{}", cluster.nodes[0].address);
+    run_in(cluster.root(), &["consumer", "read", "users", "index", "--until-idle", "--endpoint", &endpoint]);
+    machine.put(&table, 0..400).await;
+
+    // Unread records may not take the last 768 MiB.
+    fs::write(machine.path("free"), "772").expect("a file");
+    until("a warning", async || {
+        machine.status().contains("Unread records are filling the disk").then_some(())
+    })
+    .await;
+    assert!(!client.consumer(&table, "index").await.expect("a consumer").gap);
+
+    fs::write(machine.path("free"), "700").expect("a file");
+    until("the loss", async || client.consumer(&table, "index").await.ok()?.gap.then_some(())).await;
+    machine.put(&table, 400..401).await;
+    assert!(machine.status().contains("Consumer index of table users has lost records"));
 }

@@ -21,6 +21,7 @@
 //! - When a test fails, it prints the ends of its nodes' logs.
 
 mod api;
+mod backlogs;
 mod bundles;
 mod commands;
 mod connections;

@@ -121,7 +121,7 @@ def test_a_trigger_that_follows_new_streams_does_not_keep_a_stream_from_being_re
     node.run("trigger", "create", name, "http://127.0.0.1:9/hook")
     changed = table(name)
     changed["Properties"]["StreamSpecification"] = {"StreamViewType": "KEYS_ONLY"}
-    assert "goes on with the new stream" in project.apply(T=changed)["warnings"][0]
+    assert project.apply(T=changed)["warnings"] == []
     assert node.describe(name)["StreamSpecification"]["StreamViewType"] == "KEYS_ONLY"
 
 

@@ -18,7 +18,7 @@ def node(shared_node):
     yield shared_node
     # A trigger that is left would keep calling a port that the webhook of a later test may get.
     for trigger in shared_node.json("trigger", "list"):
-        shared_node.run("trigger", "delete", trigger["triggerId"])
+        shared_node.run("trigger", "delete", trigger["triggerId"], "--yes")
 
 
 @pytest.fixture

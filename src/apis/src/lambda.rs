@@ -269,6 +269,10 @@ struct MappingRequest {
     logging_config: Option<LoggingConfig>,
     #[serde(rename = "KMSKeyArn")]
     kms_key_arn: Option<String>,
+    /// Our own, for an update: a later stream of the table, which the mapping reads after the rest of its present one.
+    watertable_next_stream_arn: Option<String>,
+    /// Our own, for an update: whether the mapping goes back to the oldest record.
+    watertable_rewind: bool,
     #[serde(flatten)]
     unread: Map<String, Value>,
 }
@@ -523,7 +527,16 @@ async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<V
         _ => "Updating",
     };
     let credentials = triggers::GivenCredentials::default();
+    if let Some(arn) = &request.watertable_next_stream_arn {
+        let stream =
+            StreamArn::parse(arn).ok_or_else(|| Exception::invalid(format!("Invalid StreamArn: {arn}")))?;
+        mappings::continue_with(caller, &trigger, &stream).await?;
+    }
     let updated = triggers::change(caller, trigger, target, to, credentials, request.enabled).await?;
+    // After the change, so that only the new function gets the records again.
+    if request.watertable_rewind {
+        mappings::rewind(caller, &updated).await?;
+    }
     Ok(mapping_out(mappings::describe(caller, updated), Some(state)))
 }
 
@@ -553,7 +566,10 @@ async fn list(caller: &Guarded, query: &str) -> Result<Value, Exception> {
 }
 
 /// A trigger as Lambda describes a mapping. `state`: the state to report while a change is under way.
-fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<&str>) -> Value {
+fn mapping_out(
+    Mapping { trigger, source, last_result, is_table_deleted }: Mapping,
+    state: Option<&str>,
+) -> Value {
     let settings = &trigger.settings;
 
     let function = match &trigger.function {
@@ -596,7 +612,10 @@ fn mapping_out(Mapping { trigger, source, last_result }: Mapping, state: Option<
         "DestinationConfig": { "OnFailure": on_failure },
         "StartingPosition": start,
     });
-    if matches!(trigger.streams, watertable_core::catalog::Streams::Since(_)) {
+    if is_table_deleted {
+        out["WatertableTableDeleted"] = true.into();
+    }
+    if !trigger.is_mapping() {
         out["WatertableFollowsNewStreams"] = true.into();
     }
     if !settings.filters.is_empty() {

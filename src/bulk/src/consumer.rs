@@ -12,6 +12,7 @@ use watertable_client::{
     OpenConsumer,
 };
 use watertable_core::model::TableName;
+use watertable_terminal::backlog::Backlog;
 
 use super::{
     Error, Global, filters,
@@ -31,7 +32,8 @@ const CREDIT: u64 = 1000;
 pub enum Command {
     /// Print and acknowledge the records of a consumer, one per line.
     ///
-    /// The consumer is created if it does not exist. Programs that read it at the same time share its records.
+    /// The consumer is created if it does not exist. Programs that read it at the same time share its records. To look
+    /// at records without acknowledging them, use `stream tail`. The command exits with 1 if records were missing.
     #[command(after_help = "Examples:
   watertable consumer read airports search-index --from snapshot --output json
   watertable consumer read airports audit --from latest --filter '{\"eventName\": [\"REMOVE\"]}'")]
@@ -54,7 +56,7 @@ pub enum Command {
     ///
     /// Moving back delivers records a second time. Moving forward skips records, so the members do not get them. No record
     /// is deleted. To be able to return, first save the position that `consumer describe` shows: --to accepts that position
-    /// while the stream still has its records. The command does not ask for confirmation.
+    /// while the stream still has its records. The command asks before it may skip unread records.
     #[command(after_help = "Example:\n  watertable consumer rewind airports search-index --to 5m")]
     Rewind {
         /// The table of the consumer.
@@ -64,17 +66,50 @@ pub enum Command {
         /// Where to: trim-horizon, latest, snapshot, a time, an age like 5m, or a position.
         #[arg(long, value_parser = parse_from)]
         to: From,
+        /// Do not ask before skipping unread records.
+        #[arg(long)]
+        yes: bool,
     },
-    /// Delete a consumer and its position, without asking for confirmation.
+    /// Change which records a consumer is to get.
+    ///
+    /// A consumer keeps the filter of its first member, and refuses a member that would get less. Without --filter, it is to get all
+    /// records. The command asks before a filter may skip unread records.
+    #[command(
+        after_help = "Example:\n  watertable consumer filter airports audit --filter '{\"eventName\": [\"REMOVE\"]}'"
+    )]
+    Filter {
+        /// The table of the consumer.
+        table: TableName,
+        /// The name of the consumer.
+        name: String,
+        /// An EventBridge pattern; repeat it to allow several.
+        #[arg(long, value_name = "PATTERN")]
+        filter: Vec<String>,
+        /// Do not ask, even if the consumer has unread records.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Stop showing that a consumer has lost records.
+    #[command(after_help = "Example:\n  watertable consumer dismiss airports search-index")]
+    Dismiss {
+        /// The table of the consumer.
+        table: TableName,
+        /// The name of the consumer.
+        name: String,
+    },
+    /// Delete a consumer and its position.
     ///
     /// The consumer's members are disconnected. The table and its stream are kept. This cannot be undone: a new consumer of
-    /// the same name starts at its own --from.
+    /// the same name starts at its own --from. The command asks if the consumer has unread records.
     #[command(after_help = "Example:\n  watertable consumer delete airports search-index")]
     Delete {
         /// The table of the consumer.
         table: TableName,
         /// The name of the consumer.
         name: String,
+        /// Do not ask, even if the consumer has unread records.
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -93,6 +128,8 @@ pub struct Reading {
     #[arg(long, value_parser = parse_from)]
     from: Option<From>,
     /// Print only records that match this EventBridge pattern, and acknowledge the others unseen; repeat it to allow several.
+    ///
+    /// An existing consumer refuses a filter that is not its own.
     #[arg(long, value_name = "PATTERN")]
     filter: Vec<String>,
     /// Attributes to print: a projection expression; empty: all.
@@ -233,15 +270,54 @@ async fn execute(global: &Global, command: Command) -> Result<(), Error> {
         Command::Read(reading) => read(global, &client, reading).await,
         Command::List { table } => list(global.output, &client.list_consumers(table.as_ref()).await?),
         Command::Describe { table, name } => show(global.output, &client.consumer(&table, &name).await?),
-        Command::Rewind { table, name, to } => global
-            .output
-            .print(to_json(&rewind(&client, &table, &name, to).await?), &format!("{name} is moved")),
-        Command::Delete { table, name } => {
+        Command::Rewind { table, name, to, yes } => {
+            if !yes && to.0 != ConsumerStart::TrimHorizon {
+                let backlog = backlog_of(&client, &table, &name).await?;
+                if backlog.begins_before(to.1.unwrap_or(u64::MAX)) {
+                    backlog.require_consent(
+                        "This rewind may skip unread records, so the members do not get them.",
+                    )?;
+                }
+            }
+            global
+                .output
+                .print(to_json(&rewind(&client, &table, &name, to).await?), &format!("{name} is moved"))
+        }
+        Command::Filter { table, name, filter, yes } => {
+            filters::check(&filter)?;
+            if !yes && !filter.is_empty() {
+                let backlog = backlog_of(&client, &table, &name).await?;
+                backlog.require_consent("Members with the new filter skip those that do not match it.")?;
+            }
+            let changed = client.set_consumer_filters(&table, &name, filter).await?;
+            global.output.print(to_json(&changed), &format!("{name} has its new filter"))
+        }
+        Command::Dismiss { table, name } => {
+            let consumer = client.dismiss_consumer_loss(&table, &name).await?;
+            if consumer.gap {
+                let why = "is still behind the oldest record: start a member or rewind it, and then dismiss the loss";
+                return Err(Error::Negative(format!("{name} {why}")));
+            }
+            global.output.print(to_json(&consumer), &format!("{name} shows no loss any more"))
+        }
+        Command::Delete { table, name, yes } => {
+            if !yes {
+                backlog_of(&client, &table, &name)
+                    .await?
+                    .require_consent("If it is deleted, no member gets them.")?;
+            }
             client.delete_consumer(&table, &name).await?;
             let document = json!({ "tableName": table, "name": name, "deleted": true });
             global.output.print(document, &format!("{name} is deleted"))
         }
     }
+}
+
+async fn backlog_of(client: &Client, table: &TableName, name: &str) -> Result<Backlog, Error> {
+    let described = client.consumer(table, name).await?;
+    // Only a list has counts, and a deleted table has no list. The ages alone show whether records wait.
+    let listed = client.list_consumers_with_counts(Some(table)).await.unwrap_or_default();
+    Ok(Backlog::of_consumer(listed.iter().find(|consumer| consumer.name == name).unwrap_or(&described)))
 }
 
 async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), Error> {
@@ -263,6 +339,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     let mut left = reading.limit.or(reading.exactly).unwrap_or(u64::MAX);
     let mut consumption = client.consume(open(from, left)).await?;
     let mut assigned = Assigned::default();
+    let mut has_gap = false;
     while left > 0 {
         let next = consumption.next();
         let next = if reading.until_idle {
@@ -270,7 +347,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
                 biased;
                 next = next => next?,
                 idle = until_idle(client, &reading.table, &reading.name, &assigned, global.timeout) => {
-                    idle?;
+                    has_gap |= idle?;
                     break;
                 }
             }
@@ -289,6 +366,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
             Some(Consumed::Batch(batch)) => {
                 print(global.output, reading.form.form(), &batch)?;
                 consumption.acknowledge(&batch).await;
+                has_gap |= batch.gap;
                 left = left.checked_sub(count(&batch)).unwrap_or_else(|| {
                     eprintln!(
                         "--limit has taken its last batch whole; --exactly takes no more than its number"
@@ -305,11 +383,11 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
             }
             Some(Consumed::Assigned(shard)) => eprintln!("{shard} is read here"),
             Some(Consumed::Revoked(shard)) => eprintln!("{shard} is read by another member"),
-            None => return Ok(()),
+            None => break,
         }
     }
     consumption.close().await;
-    Ok(())
+    if has_gap { Err(Error::Negative("the consumer has missed changes".to_owned())) } else { Ok(()) }
 }
 
 fn count(batch: &ConsumedBatch) -> u64 {
@@ -350,14 +428,14 @@ impl Assigned {
     }
 }
 
-/// Returns once every shard says that the consumer has acknowledged all its records.
+/// Returns once every shard says that the consumer has acknowledged all its records, and says whether it has missed a stream.
 async fn until_idle(
     client: &Client,
     table: &TableName,
     name: &str,
     assigned: &Assigned,
     timeout: Duration,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let mut moved_at = Instant::now();
     let mut position = String::new();
     loop {
@@ -365,7 +443,7 @@ async fn until_idle(
         let consumer = match client.consumer(table, name).await {
             // A key that may only consume learns nothing about the shards of other members.
             Err(error) if error.reason() == "AccessDeniedException" => {
-                return assigned.until_idle(timeout).await;
+                return assigned.until_idle(timeout).await.map(|()| false);
             }
             consumer => consumer?,
         };
@@ -376,7 +454,7 @@ async fn until_idle(
             if consumer.gap {
                 eprintln!("a stream was removed before all its changes were read");
             }
-            return Ok(());
+            return Ok(consumer.gap);
         }
         let is_others = |shard: &ConsumerShard| {
             !is_idle(shard) && shard.member_id.is_some_and(|id| id != assigned.member_id)
@@ -416,7 +494,10 @@ fn risk(consumer: &Consumer) -> String {
         _ if is_lag_known(consumer) => "no",
         _ => "?",
     };
-    risk.to_owned()
+    match consumer.lost_millis {
+        Some(lost_ms) => format!("{risk} (lost records at {})", time::format_rfc3339(lost_ms)),
+        None => risk.to_owned(),
+    }
 }
 
 fn print(output: Output, form: Form, batch: &ConsumedBatch) -> Result<(), Error> {
@@ -481,6 +562,8 @@ fn show(output: Output, consumer: &Consumer) -> Result<(), Error> {
         ("created", time::format_rfc3339(consumer.created_millis)),
         ("lag", lag(consumer)),
         ("at risk", risk(consumer)),
+        ("unread kept", time::format_ms(consumer.backlog_millis)),
+        ("filters", if consumer.filters.is_empty() { "-".to_owned() } else { consumer.filters.join("  ") }),
         ("position", consumer.position.clone()),
     ])?;
     print_line("")?;
@@ -531,6 +614,9 @@ fn to_json(consumer: &Consumer) -> Value {
         "lagMillis": consumer.lag_millis,
         "atRisk": consumer.at_risk,
         "gap": consumer.gap,
+        "lostMillis": consumer.lost_millis,
+        "backlogMillis": consumer.backlog_millis,
+        "filters": consumer.filters,
         "position": consumer.position,
         "members": members.collect::<Vec<_>>(),
         "shards": consumer.shards.iter().map(shard).collect::<Vec<_>>(),

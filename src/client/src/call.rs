@@ -33,6 +33,10 @@ const MAP_WAIT: Duration = Duration::from_secs(1);
 /// Shortest time limit of an attempt, except of the first.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
+/// The time limit of a page of a redrive. The node may need a dozen calls of the function to get to a bad record, and each may take
+/// 15 minutes.
+const REDRIVE_LIMIT: Duration = Duration::from_hours(4);
+
 /// Repetitions of a client that fails fast. They take up to 0.6 s, enough for a node that was started together with it.
 const FIRST_ATTEMPTS: usize = 6;
 
@@ -88,6 +92,7 @@ impl Client {
             // A busy node is alive, but slow, and a write that it answers too late is unknown.
             let takes_all = is_throttled && method.intent != Intent::Read;
             let limit = if takes_all { left } else { attempt_limit(method.intent, left) };
+            let limit = if method == Method::REDRIVE_TRIGGER { REDRIVE_LIMIT } else { limit };
             // A bundle has the shortest limit of its calls.
             let is_like_first = attempt == 0 || (takes_all && !may_have_happened && limit >= half);
             let bundles = is_like_first && self.shared.options.bundles;

@@ -220,6 +220,46 @@ impl Client {
         let request = v1::DeleteConsumerRequest { table_name: table.to_string(), name: name.to_owned() };
         self.call(Method::DELETE_CONSUMER, Target::Any, &request).await
     }
+
+    /// The consumers of one table or of all, with the number of records that wait in each shard.
+    pub async fn list_consumers_with_counts(
+        &self,
+        table: Option<&TableName>,
+    ) -> Result<Vec<Consumer>, Error> {
+        let table_name = table.map(ToString::to_string).unwrap_or_default();
+        let request = v1::ListConsumersRequest { table_name, count_records: true };
+        let answer: v1::ListConsumersResponse =
+            self.call(Method::LIST_CONSUMERS, Target::Any, &request).await?;
+        Ok(answer.consumers)
+    }
+
+    /// Changes which records a consumer is to get: those that match one of the patterns, or all if there is none.
+    pub async fn set_consumer_filters(
+        &self,
+        table: &TableName,
+        name: &str,
+        patterns: Vec<String>,
+    ) -> Result<Consumer, Error> {
+        let filters = Some(v1::update_consumer_request::Filters { patterns });
+        let request = v1::UpdateConsumerRequest {
+            table_name: table.to_string(),
+            name: name.to_owned(),
+            filters,
+            dismiss_loss: false,
+        };
+        self.call(Method::UPDATE_CONSUMER, Target::Any, &request).await
+    }
+
+    /// Forgets that a consumer has lost records.
+    pub async fn dismiss_consumer_loss(&self, table: &TableName, name: &str) -> Result<Consumer, Error> {
+        let request = v1::UpdateConsumerRequest {
+            table_name: table.to_string(),
+            name: name.to_owned(),
+            filters: None,
+            dismiss_loss: true,
+        };
+        self.call(Method::UPDATE_CONSUMER, Target::Any, &request).await
+    }
 }
 
 impl Consumption {

@@ -115,6 +115,8 @@ methods! {
     LIST_CONSUMERS = "Consumers/ListConsumers", Read;
     /// Moves a consumer.
     REWIND_CONSUMER = "Consumers/RewindConsumer", Write;
+    /// Changes the filters of a consumer, or dismisses its loss.
+    UPDATE_CONSUMER = "Consumers/UpdateConsumer", Write;
     /// Stores what a sink says of itself.
     REPORT_SINK = "Consumers/ReportSink", Write;
     /// Deletes a consumer.
@@ -135,6 +137,10 @@ methods! {
     LIST_FAILURES = "Triggers/ListFailures", Read;
     /// Delivers given-up records again.
     REDRIVE_TRIGGER = "Triggers/RedriveTrigger", Write;
+    /// Deletes failed records.
+    DISMISS_FAILURES = "Triggers/DismissFailures", Write;
+    /// Forgets the losses of a trigger.
+    DISMISS_TRIGGER_LOSS = "Triggers/DismissTriggerLoss", Write;
     /// Checks whether the function of a trigger answers.
     TEST_TRIGGER = "Triggers/TestTrigger", Write;
     /// Reads the status of the cluster as one node knows it.

@@ -58,6 +58,8 @@ pub struct Table {
     pub splits_pending: u32,
     /// How long stream records are kept, in milliseconds.
     pub retention_ms: u64,
+    /// How long the records are kept that a trigger or a consumer has not read, in milliseconds.
+    pub backlog_ms: u64,
     /// Whether its records say who made each change.
     pub records_writers: bool,
 }
@@ -102,6 +104,7 @@ impl Table {
             time_to_live: time_to_live.map_err(Error::malformed)?,
             partitions: table.partitions.into_iter().map(Partition::from_wire).collect(),
             retention_ms: table.retention_ms,
+            backlog_ms: table.backlog_ms,
             records_writers: table.record_writers,
         })
     }

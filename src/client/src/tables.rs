@@ -118,10 +118,26 @@ impl Client {
         retention: Duration,
         dry_run: bool,
     ) -> Result<v1::RetentionChange, Error> {
-        let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+        self.update_retention_and_backlog(table, retention, None, dry_run).await
+    }
+
+    /// The same, and how long the records are kept that a trigger or a consumer has not read; `None`: the default.
+    pub async fn update_retention_and_backlog(
+        &self,
+        table: &TableName,
+        retention: Duration,
+        backlog: Option<Duration>,
+        dry_run: bool,
+    ) -> Result<v1::RetentionChange, Error> {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let wanted = v1::RetentionSpecification {
+            retention_ms: millis(retention),
+            backlog_ms: backlog.map(millis),
+            dry_run,
+        };
         let request = v1::UpdateTableRequest {
             table_name: table.to_string(),
-            retention: Some(v1::RetentionSpecification { retention_ms, dry_run }),
+            retention: Some(wanted),
             ..Default::default()
         };
         let response: v1::UpdateTableResponse =

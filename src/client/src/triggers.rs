@@ -19,7 +19,13 @@ impl Client {
 
     /// Describes a trigger, with its lag. Errors: `Rejected` if it does not exist (`Error::is_not_found`).
     pub async fn trigger(&self, id: &str) -> Result<Trigger, Error> {
-        let request = v1::GetTriggerRequest { trigger_id: id.to_owned() };
+        let request = v1::GetTriggerRequest { trigger_id: id.to_owned(), count_records: false };
+        self.call(Method::GET_TRIGGER, Target::Any, &request).await
+    }
+
+    /// The same, with the number of records that wait in each shard.
+    pub async fn trigger_with_counts(&self, id: &str) -> Result<Trigger, Error> {
+        let request = v1::GetTriggerRequest { trigger_id: id.to_owned(), count_records: true };
         self.call(Method::GET_TRIGGER, Target::Any, &request).await
     }
 
@@ -73,10 +79,22 @@ impl Client {
         Ok((answer.failures, answer.last_failure_id))
     }
 
-    /// Delivers up to `limit` given-up records again, starting behind failure `behind`.
+    /// Delivers up to `limit` failed records again, starting behind failure `behind`. It waits for as long as the function's calls
+    /// may take, whatever the client's deadline is.
     pub async fn redrive_trigger(
         &self,
         id: &str,
+        limit: u32,
+        behind: Option<String>,
+    ) -> Result<Redriven, Error> {
+        self.redrive_records(id, &[], limit, behind).await
+    }
+
+    /// The same, but only for the records with these failure ids, unless there are none.
+    pub async fn redrive_records(
+        &self,
+        id: &str,
+        failure_ids: &[String],
         limit: u32,
         behind: Option<String>,
     ) -> Result<Redriven, Error> {
@@ -84,8 +102,22 @@ impl Client {
             trigger_id: id.to_owned(),
             limit,
             exclusive_start_failure_id: behind,
+            failure_ids: failure_ids.to_vec(),
         };
         self.call(Method::REDRIVE_TRIGGER, Target::Any, &request).await
+    }
+
+    /// Deletes failed records of a trigger without delivering them.
+    pub async fn dismiss_failures(&self, id: &str, failure_ids: &[String]) -> Result<(), Error> {
+        let request =
+            v1::DismissFailuresRequest { trigger_id: id.to_owned(), failure_ids: failure_ids.to_vec() };
+        self.call(Method::DISMISS_FAILURES, Target::Any, &request).await
+    }
+
+    /// Forgets that a trigger has lost or dropped records.
+    pub async fn dismiss_trigger_loss(&self, id: &str) -> Result<Trigger, Error> {
+        let request = v1::DismissTriggerLossRequest { trigger_id: id.to_owned() };
+        self.call(Method::DISMISS_TRIGGER_LOSS, Target::Any, &request).await
     }
 
     /// Calls the function of a trigger once without records. Returns the error, if there was one.

@@ -27,6 +27,7 @@
 
 mod access;
 pub mod archive;
+mod backlog;
 mod command;
 mod consumer;
 #[cfg(test)]
@@ -54,6 +55,7 @@ pub use access::{
     AccessCommand, AccessKey, AuditEvent, AuditOutcome, Authority, KeyChange, ResourcePolicy, Rotation,
     SecretText,
 };
+pub use backlog::{BacklogLimit, default_backlog_ms};
 pub use command::{Command, LeaderReport, Lineage, Outcome};
 pub use consumer::{
     Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ConsumerStart, Join, Member,
@@ -76,7 +78,7 @@ pub use stored::Writes;
 pub use stream::{Shard, ShardSpan, Stream, StreamStatus};
 pub use timeline::Fork;
 pub use trigger::{
-    Claim, NAME_TAG, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart, StartingPosition,
-    Trigger, TriggerCommand, Trouble,
+    Claim, Dropped, NAME_TAG, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart,
+    StartingPosition, Trigger, TriggerCommand, Trouble,
 };
 pub use vectors::{NewVectorIndex, TableVectorIndex, VectorCommand};

@@ -79,13 +79,15 @@ pub use address::{has_hidden_parts, hide_secrets_of, origin_of, shown_address};
 pub use copy::{Copier, CopyNeed, CopyStep, ITEMS_PER_PAGE_MAX, ItemPage};
 pub use event::{DiscardReport, RecordFormat, event_of};
 pub use headers::{Headers, parse_headers};
-pub use lane::{Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings, ShortLived};
-pub use mistakes::mistake_in;
+pub use lane::{BATCH_BYTES_MAX, Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings};
+pub use mistakes::{Mistake, mistake_in};
 pub use pattern::Filter;
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;
 pub use progress::{CopyProgress, LaneProgress};
-pub use response::{CallFailure, FailureCause, FunctionResponse, InvokeProtocol, ResponseContext, Verdict};
+pub use response::{
+    CallFailure, FailureCause, FunctionResponse, InvokeProtocol, Reports, ResponseContext, Verdict,
+};
 pub use settings::{
     Concurrency, Destination, InertSettings, OUTAGE_MS_DEFAULT, Secret, Settings, SettingsError,
     TIMEOUT_MS_MAX, check_target,

@@ -92,7 +92,9 @@ pub use capacity::{Units, read_units, write_units};
 pub use collection::{CollectionResize, collection_bytes, collection_key};
 pub use decision::{DECISION_RETENTION_MS, Decision, DecisionKeys, former_decisions, is_old_decision};
 pub use due::{DueChange, DueChanges};
-pub use entry::{Change, Control, Entry, IndexFeedOrigin, IndexFeedPosition, Offload, Offset, SideEffects};
+pub use entry::{
+    Change, Control, Entry, ExpiredRecords, IndexFeedOrigin, IndexFeedPosition, Offload, Offset, SideEffects,
+};
 pub(crate) use entry::{ExpiryBackfill, TransactionPart};
 pub use error::Error;
 pub use evaluate::{Evaluation, ItemWriteOutput, WriteRejection, evaluate, rebuild_output};

@@ -84,7 +84,7 @@ pub struct Scope {
     pub stream_ms: u64,
     /// The moment, as a stamp of the logs.
     pub time_ms: u64,
-    /// The table's retention.
+    /// How long the table keeps the records that its readers have not read.
     pub retention_ms: u64,
     /// Whether the moment is about the latest that the archive has, so that the manifest is of the same time.
     pub is_latest: bool,

@@ -118,6 +118,7 @@ impl Scene {
             shards,
             tags: [("Name".to_owned(), "verify".to_owned())].into(),
             lost_ms: None,
+            dropped: None,
             due: None,
             former_ids: Vec::new(),
         });
@@ -138,6 +139,8 @@ impl Scene {
             due: None,
             sink: None,
             sink_retry_count: None,
+            lost_ms: None,
+            filters: None,
         };
         self.readers.consumers.entry(CONSUMER.to_owned()).or_insert(consumer)
     }

@@ -6,8 +6,7 @@
 //!   consumers: shards of a member → records, limited by its credit → acknowledgements ─────────┴─► the shard's own log
 //! ```
 //!
-//! - All feeds, and subscriptions, read through a [`LogReader`]. One that must not lose records adds a hold to the
-//!   trimmer's `HOLDS`.
+//! - All feeds, and subscriptions, read through a [`LogReader`]. The trimmer keeps what they have not read.
 //! - A trigger's shard is delivered by the node that leads its partition. A consumer's shard belongs to one member at a
 //!   time, and any node may serve that member.
 //! - If a checkpoint was not stored, records are delivered again, never skipped; a trigger's in the same batch.
@@ -40,11 +39,12 @@ pub use consumers::resolved::ResolvedTime;
 pub use lag::Lag;
 pub(crate) use lag::is_at_risk;
 pub(crate) use resolver::{Resolver, check_interval};
+pub(crate) use triggers::LOST;
 pub use triggers::TriggerDefinition;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };
-pub(crate) use triggers::{LOST, RedriveResult};
+pub use triggers::redrive::{RedrivePage, RedriveResult};
 pub(crate) use triggers::{check_filter, require_members};
 
 use watertable_core::{catalog::ConsumerKey, model::id::TriggerId};
@@ -128,6 +128,18 @@ impl Feeds {
             "trigger_orphaned",
             "Whether a trigger's table is deleted, so that it gets no new changes. Only on the catalog's leader.",
             &self.orphaned_triggers(),
+        );
+        gauge(
+            &mut out,
+            "trigger_loss",
+            "1 from when a trigger has lost or dropped records until that is dismissed.",
+            &self.trigger_losses(),
+        );
+        gauge(
+            &mut out,
+            "consumer_loss",
+            "1 from when a consumer has lost records until that is dismissed.",
+            &self.consumer_losses(),
         );
         gauge(
             &mut out,

@@ -43,6 +43,7 @@ mod admission;
 mod archive;
 pub(crate) mod buckets;
 mod catalog_machine;
+pub(crate) mod checkpoints;
 mod cluster;
 mod cut_off;
 mod erasure;

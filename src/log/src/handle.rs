@@ -448,6 +448,12 @@ impl Log {
         self.0.shared.counters.free.load(Ordering::Relaxed)
     }
 
+    /// The free space below which the log counts as [full](Self::is_full), unless more is [reserved](Self::reserve), bytes.
+    pub fn full_below_bytes(&self) -> u64 {
+        let options = &self.0.shared.options;
+        options.free_bytes_min.saturating_add(2 * options.segment_bytes)
+    }
+
     /// How far the writer has come. This never waits for the disk.
     pub fn progress(&self) -> Progress {
         self.0.shared.queue.progress()

@@ -11,6 +11,7 @@
 
 #![cfg_attr(not(test), warn(unreachable_pub))]
 
+pub mod backlog;
 pub mod error;
 pub mod escape;
 pub mod filters;

@@ -142,6 +142,7 @@ structure! { UpdateTable {
     global_table_mode: "GlobalTableSettingsReplicationMode" optional Unread,
     disassociation: "DisassociationProtectionEnabled" optional Unread,
     vector_indexes: "VectorIndexUpdates" optional List<VectorIndexUpdate>,
+    replaces_stream: "WatertableReplacesStream" optional Boolean,
 }}
 
 structure! {

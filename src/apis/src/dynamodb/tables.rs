@@ -230,6 +230,9 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
     }
     // The stream first: it may be refused, and then nothing has changed.
     let with_stream = match stream {
+        Some(Some(view_type)) if request.replaces_stream.is_some_and(|flag| flag.0) => {
+            Some(tables::replace_stream(caller, &name, view_type).await?)
+        }
         Some(stream) => Some(tables::update_stream(caller, &name, stream).await?),
         None => None,
     };

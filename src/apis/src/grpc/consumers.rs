@@ -205,6 +205,9 @@ fn consumer_out(consumer: ConsumerDescription) -> v1::Consumer {
         lag_millis: consumer.lag_ms,
         at_risk: consumer.at_risk,
         gap: consumer.has_gap,
+        lost_millis: consumer.lost_ms,
+        backlog_millis: consumer.backlog_ms,
+        filters: consumer.filters,
         position: consumer.position,
         sink: consumer.sink.map(|report| v1::SinkReport {
             destination: report.destination,
@@ -227,6 +230,7 @@ fn open_in(caller: &Guarded, open: v1::OpenConsumer) -> Result<OpenConsumer, Err
         start,
         position: open.position,
         filter: patterns.map_err(|error| Error::Invalid(error.to_string()))?,
+        patterns: open.filters,
         projection,
         credit: open.credit,
         positions: open.positions,
@@ -328,6 +332,13 @@ impl consumers_server::Consumers for Services {
             }
         };
         reply(consumers::rewind(&caller, &request.table_name, &request.name, start).await.map(consumer_out))
+    }
+
+    async fn update_consumer(&self, request: Request<v1::UpdateConsumerRequest>) -> Reply<v1::Consumer> {
+        let caller = caller_of(&request)?;
+        let v1::UpdateConsumerRequest { table_name, name, filters, dismiss_loss } = request.into_inner();
+        let patterns = filters.map(|filters| filters.patterns);
+        reply(consumers::update(&caller, &table_name, &name, patterns, dismiss_loss).await.map(consumer_out))
     }
 
     async fn report_sink(&self, request: Request<v1::ReportSinkRequest>) -> Reply<v1::ReportSinkResponse> {

@@ -125,6 +125,7 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
         latest_stream_label: latest.map(|stream| watertable_core::stream::label_of(stream.stream_ms)),
         partitions: tables::partition_views(caller, table).into_iter().map(partition_out).collect(),
         retention_ms: table.retention_ms,
+        backlog_ms: table.backlog_ms(),
         table_arn: table_arn(&table.name),
         indexes: indexes_out(table),
         vector_indexes: super::vectors::indexes_out(table, &Default::default()),
@@ -190,8 +191,9 @@ async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1:
         }
         (None, Some(time_to_live), None) => (expire(caller, &name, time_to_live).await?, None),
         (None, None, Some(new)) => {
-            let (table, change) = retention::update(caller, &name, new.retention_ms, new.dry_run).await?;
-            (table, Some(retention_change_out(change)))
+            let wanted = retention::Retention { retention_ms: new.retention_ms, backlog_ms: new.backlog_ms };
+            let (table, change) = retention::update(caller, &name, wanted, new.dry_run).await?;
+            (table, Some(retention_change_out(change, new.retention_ms)))
         }
         (None, None, None) | (Some(_), Some(_), None) => {
             return Err(Error::Invalid("an update needs either stream or time_to_live".to_owned()));
@@ -203,11 +205,11 @@ async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1:
     Ok(v1::UpdateTableResponse { table: Some(table_out(caller, &table)), retention_change })
 }
 
-fn retention_change_out(change: retention::RetentionChange) -> v1::RetentionChange {
+fn retention_change_out(change: retention::RetentionChange, retention_ms: u64) -> v1::RetentionChange {
     let (trimmed_from_ms, trimmed_until_ms) = change.trims.unzip();
     v1::RetentionChange {
         previous_retention_ms: change.previous_ms,
-        existing_retention_ms: change.existing_ms,
+        existing_retention_ms: retention_ms,
         trimmed_from_ms,
         trimmed_until_ms,
         consumers: change.consumers,

@@ -21,6 +21,9 @@ use watertable_wire::rpc::wire::v1::{self, triggers_server};
 
 use super::services::unary_service;
 
+/// The `on_failure` of a trigger that is told to drop what it discards.
+const NO_DESTINATION: &str = "none";
+
 /// Applies the requested settings to existing ones. What is absent stays the same.
 fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -> Result<Settings, Error> {
     fn set<T>(to: &mut T, requested: Option<T>) {
@@ -48,7 +51,9 @@ fn settings_in(requested: Option<v1::TriggerSettings>, mut settings: Settings) -
     );
     set(&mut settings.filters, requested.filters.map(|filters| filters.patterns));
     if let Some(text) = requested.on_failure {
-        settings.on_failure = if text.is_empty() { None } else { Some(Destination::parse(&text)?) };
+        settings.drops = text == NO_DESTINATION;
+        settings.on_failure =
+            if text.is_empty() || settings.drops { None } else { Some(Destination::parse(&text)?) };
     }
     set(&mut settings.timeout_ms, requested.timeout_millis);
     if let Some(secret) = requested.secret {
@@ -82,7 +87,8 @@ fn concurrency_in(requested: i32) -> Result<Concurrency, Error> {
     })
 }
 
-fn settings_out(settings: &Settings, target: &str) -> v1::TriggerSettings {
+fn settings_out(settings: &Settings, target: &str, destination: Option<Destination>) -> v1::TriggerSettings {
+    let nowhere = if settings.drops { NO_DESTINATION } else { "" };
     let limit = |limit: Option<u64>| limit.map_or(-1, |limit| i32::try_from(limit).unwrap_or(i32::MAX));
     v1::TriggerSettings {
         batch_size: Some(settings.batch_size),
@@ -94,7 +100,9 @@ fn settings_out(settings: &Settings, target: &str) -> v1::TriggerSettings {
         report_batch_item_failures: Some(settings.report_failures),
         tumbling_window_seconds: u32::try_from(settings.tumbling_ms / 1000).ok(),
         filters: Some(v1::trigger_settings::Filters { patterns: settings.filters.clone() }),
-        on_failure: Some(settings.on_failure.as_ref().map(ToString::to_string).unwrap_or_default()),
+        on_failure: Some(
+            destination.map_or_else(|| nowhere.to_owned(), |destination| destination.to_string()),
+        ),
         timeout_millis: Some(settings.timeout_ms),
         outage_millis: Some(settings.outage_ms.unwrap_or(OUTAGE_MS_DEFAULT)),
         client_certificate: None,
@@ -114,6 +122,8 @@ fn shard_out(shard: TriggerShardDescription) -> v1::TriggerShard {
         sequence_number: shard.number.map(|number| number.to_string()),
         attempts: shard.trouble.map_or(0, |trouble| trouble.attempts),
         lag_millis: shard.lag.age_ms,
+        lag_records: shard.lag_records.map(|(count, _)| count),
+        lag_records_estimated: shard.lag_records.is_some_and(|(_, is_estimate)| is_estimate),
         gap: shard.lag.has_gap,
         last_error,
         last_error_millis,
@@ -132,7 +142,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         table_deleted: described.is_table_deleted,
         stream_arn: described.only.map(|arn| arn.to_string()),
         enabled: trigger.enabled,
-        settings: Some(settings_out(&trigger.settings, &trigger.target)),
+        settings: Some(settings_out(&trigger.settings, &trigger.target, described.destination)),
         has_client_certificate: trigger.settings.client_certificate.is_some(),
         header_names: trigger.settings.headers.into_keys().collect(),
         target: shown_address(&trigger.target),
@@ -141,6 +151,9 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         last_result: described.last_result,
         has_failures: described.has_failures,
         lost_millis: trigger.lost_ms,
+        dropped_records: trigger.dropped.as_ref().map_or(0, |dropped| dropped.records),
+        dropped_millis: trigger.dropped.map(|dropped| dropped.at_ms),
+        backlog_millis: described.backlog_ms,
         shards: described.shards.into_iter().map(shard_out).collect(),
     }
 }
@@ -210,7 +223,11 @@ async fn rewind(caller: &Guarded, request: v1::RewindTriggerRequest) -> Result<v
 }
 
 async fn get(caller: &Guarded, request: v1::GetTriggerRequest) -> Result<v1::Trigger, Error> {
-    triggers::get(caller, &request.trigger_id).await.map(trigger_out)
+    let mut described = triggers::get(caller, &request.trigger_id).await?;
+    if request.count_records {
+        triggers::count_records(caller, &mut described).await;
+    }
+    Ok(trigger_out(described))
 }
 
 async fn list(caller: &Guarded, request: v1::ListTriggersRequest) -> Result<v1::ListTriggersResponse, Error> {
@@ -249,8 +266,9 @@ async fn redrive(
     caller: &Guarded,
     request: v1::RedriveTriggerRequest,
 ) -> Result<v1::RedriveTriggerResponse, Error> {
-    let after = request.exclusive_start_failure_id.as_deref();
-    let redriven = triggers::redrive(caller, &request.trigger_id, request.limit, after).await?;
+    let v1::RedriveTriggerRequest { trigger_id, limit, exclusive_start_failure_id: after, failure_ids } =
+        request;
+    let redriven = triggers::redrive(caller, &trigger_id, failure_ids, limit, after).await?;
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     Ok(v1::RedriveTriggerResponse {
         redriven: count(redriven.delivered),
@@ -258,6 +276,21 @@ async fn redrive(
         last_failure_id: redriven.last,
         error: redriven.error,
     })
+}
+
+async fn dismiss_failures(
+    caller: &Guarded,
+    request: v1::DismissFailuresRequest,
+) -> Result<v1::DismissFailuresResponse, Error> {
+    triggers::dismiss_failures(caller, &request.trigger_id, request.failure_ids).await?;
+    Ok(v1::DismissFailuresResponse {})
+}
+
+async fn dismiss_loss(
+    caller: &Guarded,
+    request: v1::DismissTriggerLossRequest,
+) -> Result<v1::Trigger, Error> {
+    triggers::dismiss_loss(caller, &request.trigger_id).await.map(trigger_out)
 }
 
 async fn calls(
@@ -282,6 +315,8 @@ unary_service! {
     delete_trigger(DeleteTriggerRequest) -> DeleteTriggerResponse = delete;
     list_failures(ListFailuresRequest) -> ListFailuresResponse = failures;
     redrive_trigger(RedriveTriggerRequest) -> RedriveTriggerResponse = redrive;
+    dismiss_failures(DismissFailuresRequest) -> DismissFailuresResponse = dismiss_failures;
+    dismiss_trigger_loss(DismissTriggerLossRequest) -> Trigger = dismiss_loss;
     list_trigger_calls(ListTriggerCallsRequest) -> ListTriggerCallsResponse = calls;
     test_trigger(TestTriggerRequest) -> TestTriggerResponse = test;
 }

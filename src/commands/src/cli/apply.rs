@@ -14,11 +14,12 @@ use std::{
 use serde_json::json;
 
 use watertable_template::{self as template, Fault, Inputs, Wanted};
+use watertable_terminal::backlog::Backlog;
 
 use self::{
     cluster::Cluster,
     owner::Owner,
-    plan::{Options, Plan, Stop},
+    plan::{Options, Plan, Step, Stop},
 };
 use super::{
     Error, Global, Output,
@@ -41,13 +42,17 @@ The command never deletes or replaces a table, and changes nothing if the templa
 It deletes the global indexes and triggers that this template created earlier and no longer lists.
 If the template says so, it also replaces a stream, turns on time to live, or turns off point-in-time recovery.
 Applying the old template again does not bring back a trigger's position, expired items or recovery history.
-The command does not ask for confirmation, so check with --dry-run first.")]
+A trigger that is replaced hands its unread records to its successor.
+The command asks only before it deletes a trigger that has unread records, so check with --dry-run first.")]
 pub(super) struct Arguments {
     /// A template of CloudFormation or SAM, in YAML or JSON.
     file: PathBuf,
     /// Show what would be done, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before deleting a trigger that has unread records.
+    #[arg(long)]
+    yes: bool,
     /// Where functions are called by their names [default: that of the node].
     #[arg(long, value_name = "URL")]
     function_endpoint: Option<String>,
@@ -91,6 +96,19 @@ enum Triggers {
     Latest,
     /// Triggers are left as they are.
     None,
+}
+
+/// How a template is applied. The modes differ in what becomes of a trigger that is to be deleted, but has unread records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Nothing is changed.
+    DryRun,
+    /// The user is asked.
+    Ask,
+    /// The user has agreed.
+    Agreed,
+    /// Nobody can be asked, and the rest must be applied. The trigger stays.
+    Unattended,
 }
 
 /// What the user is told while a template is applied.
@@ -212,23 +230,24 @@ impl Template {
     pub(super) async fn apply(
         &self,
         global: &Global,
-        is_dry: bool,
+        mode: Mode,
         mut tell: impl FnMut(Event<'_>),
     ) -> Result<Vec<String>, Error> {
         let cluster = Cluster(sdk::of_cluster(global, global.timeout)?);
         let mut done = Vec::new();
         'attempts: for attempt in 1.. {
-            let Plan { steps, warnings } =
+            let Plan { mut steps, warnings } =
                 plan::make(&cluster, &self.wanted, &self.options).await.map_err(|stop| self.error(stop))?;
             warnings
                 .iter()
                 .filter(|_| attempt == 1)
                 .for_each(|warning| tell(Event::Warning(&located(&self.path, warning))));
+            guard_backlogs(global, mode, &mut steps, &mut tell).await?;
             for step in &steps {
                 if !step.is_record() {
                     tell(Event::Step(&step.text));
                 }
-                let result = if is_dry { Ok(()) } else { step.execute(&cluster).await };
+                let result = if mode == Mode::DryRun { Ok(()) } else { step.execute(&cluster).await };
                 match result {
                     Ok(()) => done.extend((!step.is_record()).then(|| step.text.clone())),
                     Err(fault) if is_race(&fault) && attempt < ATTEMPTS_MAX => continue 'attempts,
@@ -247,6 +266,36 @@ impl Template {
     }
 }
 
+/// Looks for unread records of the triggers that the steps delete, before any step is done.
+async fn guard_backlogs(
+    global: &Global,
+    mode: Mode,
+    steps: &mut Vec<Step<'_>>,
+    tell: &mut impl FnMut(Event<'_>),
+) -> Result<(), Error> {
+    let deleted: Vec<String> = steps.iter().filter_map(Step::deleted_trigger).map(str::to_owned).collect();
+    for id in deleted {
+        let backlog = match global.client()?.trigger_with_counts(&id).await {
+            Err(error) if error.is_not_found() => continue,
+            trigger => Backlog::of_trigger(&trigger?),
+        };
+        let effect =
+            "The template no longer has this trigger. If it is deleted, its function never gets them.";
+        match mode {
+            _ if backlog.is_empty() => {}
+            Mode::Ask => backlog.require_consent(effect)?,
+            Mode::DryRun | Mode::Agreed => tell(Event::Warning(&format!("{backlog} {effect}"))),
+            Mode::Unattended => {
+                tell(Event::Warning(&format!(
+                    "trigger {id} is not in the template, but stays because it has unread records"
+                )));
+                steps.retain(|step| step.deleted_trigger() != Some(&id));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Whether somebody else applies the same.
 fn is_race(fault: &watertable_sdk::Fault) -> bool {
     fault.is("ResourceInUseException") || fault.is("ResourceConflictException")
@@ -257,7 +306,7 @@ fn located(path: &Path, fault: &Fault) -> String {
 }
 
 pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
-    let Arguments { file, dry_run, function_endpoint, values } = arguments;
+    let Arguments { file, dry_run, yes, function_endpoint, values } = arguments;
     let template = Template::read(&file, values, function_endpoint.as_deref()).await?;
     let Wanted { functions, left_alone, .. } = &template.wanted;
     let mut warnings = template.warnings();
@@ -271,7 +320,12 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
             warnings.push(warning.to_owned());
         }
     };
-    let steps = template.apply(global, dry_run, tell).await?;
+    let mode = match (dry_run, yes) {
+        (true, _) => Mode::DryRun,
+        (false, true) => Mode::Agreed,
+        (false, false) => Mode::Ask,
+    };
+    let steps = template.apply(global, mode, tell).await?;
     if is_json {
         let functions =
             functions.iter().map(|it| json!({ "id": it.id, "name": it.name, "environment": it.environment }));

@@ -25,6 +25,8 @@ pub(super) struct Settings {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     concurrency: Option<i32>,
     /// How often to retry a failed batch; -1: until its records are too old [default: -1].
+    ///
+    /// After that the batch is bisected, and each record that still fails by itself goes to --on-failure.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     retries: Option<i32>,
     /// For how long a webhook may be down before its failures use up --retries, up to 1d; 0s: every failure does
@@ -33,13 +35,13 @@ pub(super) struct Settings {
     /// A webhook counts as down if it also fails a call without records.
     #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
     outage: Option<Duration>,
-    /// Age at which to give up a record, 1m to 7d; none: the stream's retention [default: none].
+    /// Age at which to discard a record, 1m to 7d; none: when the table no longer keeps it [default: none].
     #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     max_age: Option<i32>,
-    /// Retry a failed batch in two halves [default: false].
+    /// Retry a failed batch in two halves at once [default: false].
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     bisect: Option<bool>,
-    /// Let the function report which records failed, in batchItemFailures [default: false].
+    /// Accept only responses that are empty or have batchItemFailures; such a list always counts [default: false].
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     report_failures: Option<bool>,
     /// Length of tumbling windows, up to 15m; 0s: no windows [default: 0s].
@@ -50,9 +52,10 @@ pub(super) struct Settings {
     /// Repeat the option to deliver records that match any of several patterns.
     #[arg(long, value_name = "PATTERN")]
     filter: Option<Vec<String>>,
-    /// Where to send records that are given up: table:NAME or an address; empty: nowhere.
+    /// Where discarded records go: table:NAME, an address, or none [default: table:TABLE-trigger-failures if --retries or
+    /// --max-age is set].
     ///
-    /// The table is created if it does not exist.
+    /// The table is created if it does not exist. With none, discarded records are lost.
     #[arg(long, value_name = "DESTINATION")]
     on_failure: Option<String>,
     /// Time limit of a call, up to 15m [default: 1m].
@@ -109,7 +112,7 @@ fn parse_age(text: &str) -> Result<i32, String> {
 }
 
 impl Settings {
-    /// Warns of filters that can never match. Errors: one is invalid.
+    /// Errors: a filter is invalid, or can never match.
     pub(crate) fn check(&self) -> Result<(), Error> {
         filters::check(&self.wire().filters.unwrap_or_default().patterns)
     }

@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 use watertable_client::{Client, Delivery, Record, Start, StreamViewType};
 use watertable_core::{
-    delivery::{FunctionResponse, InvokeProtocol, ResponseContext, Verdict, event_of},
+    delivery::{FunctionResponse, InvokeProtocol, Reports, ResponseContext, Verdict, event_of},
     model::{self, Item, codec::encode_item},
     stream as streams,
 };
@@ -241,7 +241,7 @@ fn verdict(answer: &str, batch: &[Record]) -> Verdict {
     };
     answer.verdict(ResponseContext {
         protocol: InvokeProtocol::Lambda,
-        report_failures: true,
+        reports: Reports::Required,
         wants_state: false,
         contains: &contains,
     })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use watertable_client::{Client, RetentionChange};
-use watertable_core::model::TableName;
+use watertable_core::{catalog::default_backlog_ms, model::TableName};
 
 use super::{
     Error, Global,
@@ -20,6 +20,10 @@ pub(super) struct Arguments {
     /// How long to keep stream records, 1s to 35d; records older than 24h are served from the archive.
     #[arg(value_parser = time::parse_duration, value_name = "DURATION")]
     retention: Duration,
+    /// How long to keep the records that a trigger, a consumer or a sink has not read, up to 35d [default: 7d if the retention is
+    /// from 24h to 7d, and else the retention].
+    #[arg(long, value_parser = time::parse_duration, value_name = "DURATION")]
+    backlog: Option<Duration>,
     /// Show which records would be trimmed, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -29,19 +33,22 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) -> Result<(), Error> {
-    let Arguments { table, retention, dry_run, yes } = arguments;
+    let Arguments { table, retention, backlog, dry_run, yes } = arguments;
     if !yes && !dry_run {
-        let preview = client.update_retention(&table, retention, true).await?;
+        let preview = client.update_retention_and_backlog(&table, retention, backlog, true).await?;
         if (preview.trimmed_from_ms.is_some() || !preview.complete) && !confirm(&losses(&preview))? {
             return Err(Error::Negative("nothing was changed; use --yes to skip the question".to_owned()));
         }
     }
-    let change = client.update_retention(&table, retention, dry_run).await?;
+    let change = client.update_retention_and_backlog(&table, retention, backlog, dry_run).await?;
     let retention_ms = retention.as_millis() as u64;
+    let backlog_ms =
+        backlog.map_or_else(|| default_backlog_ms(retention_ms), |backlog| backlog.as_millis() as u64);
     if global.output == Output::Json {
         return Ok(print_json(&json!({
             "tableName": table,
             "retentionMs": retention_ms,
+            "backlogMs": backlog_ms,
             "previousRetentionMs": change.previous_retention_ms,
             "existingRetentionMs": change.existing_retention_ms,
             "dryRun": dry_run,
@@ -52,11 +59,8 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
             "complete": change.complete,
         }))?);
     }
-    let exception = (change.existing_retention_ms < retention_ms).then(|| {
-        format!(
-            " Existing records may still be trimmed after {}, because only new records are copied to the archive.",
-            time::format_ms(change.existing_retention_ms)
-        )
+    let exception = (backlog_ms > retention_ms).then(|| {
+        format!(" Triggers and consumers keep their unread records for {}.", time::format_ms(backlog_ms))
     });
     Ok(print_lines(&format!(
         "The records of {table} {} kept for {}, instead of {}.{}\n{}",

@@ -4,6 +4,8 @@ use serde_json::{Value, json};
 pub(super) use watertable_bulk::stream::arn;
 use watertable_client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
 use watertable_core::model::TableName;
+use watertable_core::stream::{ShardId, StreamArn};
+use watertable_terminal::backlog::Backlog;
 
 use super::{
     Error, Global,
@@ -134,14 +136,17 @@ async fn list(global: &Global, client: &Client, table: Option<TableName>) -> Res
 async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Result<(), Error> {
     let arns = if table.starts_with("arn:") { vec![table.to_owned()] } else { off(client, table).await? };
     let what = arns.join("\n");
-    let question = format!(
-        "This deletes all records of these streams:\n\
-         {what}\n\
-         Triggers, consumers and other readers never get the records that they have not read yet.\n\
-         The table's items and backups are kept. This cannot be undone."
-    );
-    if !yes && !confirm(&question)? {
-        return Err(Error::Negative("nothing was discarded; use --yes to skip the question".to_owned()));
+    if !yes {
+        let question = format!(
+            "This deletes all records of these streams:\n\
+             {what}\n\
+             Triggers, consumers and other readers never get the records that they have not read yet.\n\
+             {}The table's items and backups are kept. This cannot be undone.",
+            backlogs_in(client, &arns).await
+        );
+        if !confirm(&question)? {
+            return Err(Error::Negative("nothing was discarded; use --yes to skip the question".to_owned()));
+        }
     }
     for arn in &arns {
         client.discard_stream(arn).await?;
@@ -151,6 +156,39 @@ async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Re
         Output::Table => Ok(print_lines(&format!(
             "{what}\nThe records are discarded. Their disk space is freed in a minute or two."
         ))?),
+    }
+}
+
+/// A line for each trigger and consumer that has unread records in these streams of one table.
+async fn backlogs_in(client: &Client, arns: &[String]) -> String {
+    let streams: Vec<StreamArn> = arns.iter().filter_map(|arn| StreamArn::parse(arn)).collect();
+    let Some(table) = streams.first().map(|stream| &stream.table) else { return String::new() };
+    // Triggers and consumers show the stream's time in the ids of its shards.
+    let is_discarded = |shard_id: &str| {
+        ShardId::parse(shard_id)
+            .is_some_and(|id| streams.iter().any(|stream| stream.stream_ms == id.created_ms))
+    };
+    let listed = async {
+        let mut backlogs = Vec::new();
+        for trigger in client.list_triggers(Some(table)).await? {
+            let trigger = client.trigger_with_counts(&trigger.trigger_id).await?;
+            backlogs.push(Backlog::of_trigger_in(&trigger, |shard| is_discarded(&shard.shard_id)));
+        }
+        // The table may be deleted, and its consumers are then only in the list of all.
+        for consumer in
+            client.list_consumers_with_counts(None).await?.iter().filter(|it| it.table_name == table.as_str())
+        {
+            backlogs.push(Backlog::of_consumer_in(consumer, |shard| is_discarded(&shard.shard_id)));
+        }
+        Ok::<_, watertable_client::Error>(backlogs)
+    };
+    match listed.await {
+        Ok(backlogs) => backlogs
+            .iter()
+            .filter(|backlog| !backlog.is_empty())
+            .map(|backlog| format!("{backlog}\n"))
+            .collect(),
+        Err(error) => format!("Their unread records could not be counted: {error}\n"),
     }
 }
 

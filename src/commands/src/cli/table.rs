@@ -210,6 +210,7 @@ pub(super) fn show(output: Output, table: &Table) -> Result<(), Error> {
     if let Some(arn) = &table.latest_stream_arn {
         pairs.push(("stream arn", arn.clone()));
         pairs.push(("retention", time::format_ms(table.retention_ms)));
+        pairs.push(("unread kept", time::format_ms(table.backlog_ms.max(table.retention_ms))));
     }
     if table.records_writers {
         pairs.push(("writers", "recorded".to_owned()));
@@ -267,6 +268,7 @@ fn to_json(table: &Table) -> Value {
         "latestStreamArn": table.latest_stream_arn,
         "latestStreamLabel": table.latest_stream_label,
         "retentionMs": table.retention_ms,
+        "backlogMs": table.backlog_ms,
         "recordWriters": table.records_writers,
         "partitions": table.partitions.iter().map(partition).collect::<Vec<_>>(),
     })

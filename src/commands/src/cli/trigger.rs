@@ -1,30 +1,27 @@
 //! `trigger`: functions that are called with the changes of a table. Developing a function locally is in `dev`.
 
 mod copy;
+mod failures;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_client::{
-    Client, FailedRecord, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard,
-};
+use watertable_client::{Client, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard};
 use watertable_core::{
     delivery::Filter,
     model::{TableName, id::TriggerId},
 };
+use watertable_terminal::backlog::Backlog;
 
 use super::{
     Error, Global,
     delivery::Settings,
     dev,
-    json::Form,
-    output::{Output, print_json, print_line, print_pairs, print_table, progress},
+    output::{Output, print_json, print_line, print_pairs, print_table},
     tail::parse_start,
     time,
 };
 
-/// Records that one call delivers again or lists.
-const REDRIVE_PAGE: u32 = 100;
 /// How often to check for new errors with `--follow`.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -40,7 +37,7 @@ pub(super) enum Command {
   watertable trigger create airports http://localhost:8080/hook --name mailer
   watertable trigger create airports http://localhost:8080/index --from snapshot --wait
   watertable trigger create airports http://localhost:9000/2015-03-31/functions/function/invocations \\
-      --from trim-horizon --batch-size 10 --retries 3 --bisect --on-failure table:failures")]
+      --from trim-horizon --batch-size 10 --retries 3")]
     Create {
         /// The name of the table.
         table: TableName,
@@ -95,8 +92,8 @@ pub(super) enum Command {
     /// Deliver again from an earlier position, or skip to a later one.
     ///
     /// Moving back delivers records a second time. Moving forward skips records, so the function does not get them. No
-    /// record is deleted: you can move the trigger back again while the stream still has the records. The command does not
-    /// ask for confirmation.
+    /// record is deleted: you can move the trigger back again while the stream still has the records. The command asks
+    /// before it skips records that the function has not got.
     #[command(after_help = "Example:\n  watertable trigger rewind mailer --to 2026-01-31T12:00:00Z")]
     Rewind {
         #[command(flatten)]
@@ -104,15 +101,35 @@ pub(super) enum Command {
         /// New position: latest, trim-horizon, snapshot, a time like 2026-01-31T12:00:00Z, or an age like 5m.
         #[arg(long, value_parser = parse_position)]
         to: Position,
+        /// Do not ask before skipping unread records.
+        #[arg(long)]
+        yes: bool,
     },
     /// List the records that could not be delivered and were saved in the `--on-failure` table.
     #[command(after_help = "Example:\n  watertable trigger failures mailer --output json")]
     Failures(Chosen),
     /// Deliver the records in the `--on-failure` table again.
     ///
-    /// Records that succeed are deleted from the table.
+    /// Records that succeed are deleted from the table. A record that fails again stays, and holds up no other. The records are
+    /// marked as redriven, because the function may have got newer changes of their keys.
     #[command(after_help = "Example:\n  watertable trigger redrive mailer")]
-    Redrive(Chosen),
+    Redrive {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Only this record, by its id in `trigger failures`; repeatable.
+        #[arg(long = "record", value_name = "ID")]
+        records: Vec<String>,
+    },
+    /// Stop showing that a trigger has lost records, or delete failed records without delivering them.
+    #[command(after_help = "Examples:
+  watertable trigger dismiss mailer
+  watertable trigger dismiss mailer --all-records")]
+    Dismiss {
+        #[command(flatten)]
+        chosen: Chosen,
+        #[command(flatten)]
+        dismissal: failures::Dismissal,
+    },
     /// Call the function once without records, to check that it answers.
     #[command(after_help = "Example:\n  watertable trigger test mailer")]
     Test(Chosen),
@@ -125,17 +142,26 @@ pub(super) enum Command {
         #[arg(long)]
         follow: bool,
     },
-    /// Delete a trigger with its settings and its position, without asking for confirmation.
+    /// Delete a trigger with its settings and its position.
     ///
     /// The function is no longer called. The table, its stream and the `--on-failure` table are kept. A new trigger of the
     /// same table, with the same name or the same function, can redrive the failed records. The deletion cannot be undone: a
-    /// new trigger starts at its own --from. To stop deliveries and keep the position, use `trigger pause`.
+    /// new trigger starts at its own --from. To stop deliveries and keep the position, use `trigger pause`. The command asks
+    /// if the trigger has records that the function has not got.
     #[command(after_help = "Example:\n  watertable trigger delete mailer")]
-    Delete(Chosen),
+    Delete {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Do not ask, even if the trigger has unread records.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Send the changes of a table to a local program, to develop a function.
     ///
     /// The program reads one event per line from standard input, and answers each with one line on standard output. If it
-    /// ends, the event has failed: it is started again.
+    /// ends, the event has failed: it is started again. Lines that are no response are shown as its output. Until it has
+    /// printed a response, its last line counts as one after 1 s of silence, or after 10 s if that line is not JSON. The
+    /// command exits with 1 if it has skipped records that kept failing.
     #[command(after_help = "Example:\n  watertable trigger dev airports -- ./handler.py")]
     Dev(dev::Arguments),
 }
@@ -173,10 +199,11 @@ impl Command {
             | Self::Resume(chosen)
             | Self::Rewind { chosen, .. }
             | Self::Failures(chosen)
-            | Self::Redrive(chosen)
+            | Self::Redrive { chosen, .. }
+            | Self::Dismiss { chosen, .. }
             | Self::Test(chosen)
             | Self::Logs { chosen, .. }
-            | Self::Delete(chosen) => Some(&mut chosen.id),
+            | Self::Delete { chosen, .. } => Some(&mut chosen.id),
         }
     }
 }
@@ -280,15 +307,32 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
         Command::Resume(Chosen { id }) => {
             show(global.output, &client.update_trigger(&change(id, true)).await?)
         }
-        Command::Rewind { chosen: Chosen { id }, to } => {
+        Command::Rewind { chosen: Chosen { id }, to, yes } => {
             let (position, timestamp) = to;
+            if !yes && position != StartingPosition::TrimHorizon {
+                let backlog = Backlog::of_trigger(&client.trigger_with_counts(&id).await?);
+                if backlog.begins_before(timestamp.unwrap_or(u64::MAX)) {
+                    backlog.require_consent(
+                        "This rewind skips unread records, so the function does not get them.",
+                    )?;
+                }
+            }
             show(global.output, &client.rewind_trigger(&id, position, timestamp).await?)
         }
-        Command::Failures(Chosen { id }) => failures(global.output, &client, &id).await,
-        Command::Redrive(Chosen { id }) => redrive(global.output, &client, &id).await,
+        Command::Failures(Chosen { id }) => failures::list(global.output, &client, &id).await,
+        Command::Redrive { chosen: Chosen { id }, records } => {
+            failures::redrive(global.output, &client, &id, &records).await
+        }
+        Command::Dismiss { chosen: Chosen { id }, dismissal } => {
+            failures::dismiss(global.output, &client, &id, dismissal).await
+        }
         Command::Test(Chosen { id }) => test(global.output, &id, client.test_trigger(&id).await?),
         Command::Logs { chosen: Chosen { id }, follow } => logs(global.output, &client, &id, follow).await,
-        Command::Delete(Chosen { id }) => {
+        Command::Delete { chosen: Chosen { id }, yes } => {
+            if !yes {
+                let backlog = Backlog::of_trigger(&client.trigger_with_counts(&id).await?);
+                backlog.require_consent("If it is deleted, its function never gets them.")?;
+            }
             let has_failures =
                 client.list_failures(&id, 1, None).await.is_ok_and(|(failed, _)| !failed.is_empty());
             client.delete_trigger(&id).await?;
@@ -318,10 +362,16 @@ fn last_result(trigger: &Trigger) -> String {
         }
         (_, result) => result.to_owned(),
     };
-    match trigger.lost_millis {
-        Some(lost_ms) => format!("{result} (lost records at {})", time::format_rfc3339(lost_ms)),
-        None => result,
-    }
+    let lost =
+        trigger.lost_millis.map(|lost_ms| format!(" (lost records at {})", time::format_rfc3339(lost_ms)));
+    let dropped = trigger.dropped_millis.map(|last_ms| {
+        format!(
+            " (dropped {} records, the last at {})",
+            trigger.dropped_records,
+            time::format_rfc3339(last_ms)
+        )
+    });
+    result + &lost.unwrap_or_default() + &dropped.unwrap_or_default()
 }
 
 /// The largest lag of all shards.
@@ -384,6 +434,7 @@ fn show(output: Output, trigger: &Trigger) -> Result<(), Error> {
         ("retries", limit(settings.maximum_retry_attempts, "")),
         ("outage", settings.outage_millis.map_or_else(|| "-".to_owned(), time::short_duration)),
         ("max age", limit(settings.maximum_record_age_seconds, " s")),
+        ("unread kept", time::format_ms(trigger.backlog_millis)),
         ("bisect", settings.bisect_batch_on_function_error.unwrap_or_default().to_string()),
         ("report failures", settings.report_batch_item_failures.unwrap_or_default().to_string()),
         ("tumbling", tumbling.map_or("-".to_owned(), |seconds| format!("{seconds} s"))),
@@ -447,6 +498,9 @@ fn to_json(trigger: &Trigger) -> Value {
         "lastResult": trigger.last_result,
         "hasFailures": trigger.has_failures,
         "lostMillis": trigger.lost_millis,
+        "droppedRecords": trigger.dropped_records,
+        "droppedMillis": trigger.dropped_millis,
+        "backlogMillis": trigger.backlog_millis,
         "copying": copy::is_running(trigger),
         "copiedItems": copy::copied_items(trigger),
         "settings": {
@@ -471,76 +525,6 @@ fn to_json(trigger: &Trigger) -> Value {
         "updatedMillis": trigger.updated_millis,
         "shards": trigger.shards.iter().map(shard).collect::<Vec<_>>(),
     })
-}
-
-async fn failures(output: Output, client: &Client, id: &str) -> Result<(), Error> {
-    let (mut behind, mut found) = (None, Vec::new());
-    loop {
-        let (page, last) = client.list_failures(id, REDRIVE_PAGE, behind).await?;
-        found.extend(page);
-        match last {
-            Some(_) => behind = last,
-            None => break,
-        }
-    }
-    if output == Output::Json {
-        let record =
-            |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
-        let failed = found.iter().map(|failed| {
-            json!({
-                "failureId": failed.failure_id,
-                "shardId": failed.shard_id,
-                "sequenceNumber": failed.sequence_number,
-                "condition": failed.condition,
-                "attempts": failed.attempts,
-                "error": failed.error,
-                "failedAt": failed.failed_at,
-                "record": record(&failed.record),
-            })
-        });
-        return Ok(print_json(&failed.collect())?);
-    }
-    let row = |failed: FailedRecord| {
-        let record: Value = serde_json::from_str(&failed.record).unwrap_or_default();
-        let typed = Form::Typed.parse(&record["dynamodb"]["Keys"].to_string());
-        let key = typed.map_or_else(|_| record["keys"].clone(), |key| Form::Plain.write(&key));
-        [
-            failed.failed_at,
-            key.to_string(),
-            failed.condition,
-            failed.attempts.to_string(),
-            failed.error,
-            failed.sequence_number,
-        ]
-    };
-    Ok(print_table(
-        ["given up", "key", "condition", "calls", "error", "sequence number"],
-        found.into_iter().map(row),
-    )?)
-}
-
-async fn redrive(output: Output, client: &Client, id: &str) -> Result<(), Error> {
-    let bar = progress(output, 0, "{spinner} {pos} records delivered {msg}");
-    let (mut delivered, mut failed, mut error, mut behind) = (0, 0, None, None);
-    loop {
-        let page = client.redrive_trigger(id, REDRIVE_PAGE, behind).await?;
-        delivered += page.redriven;
-        failed += page.failed;
-        error = error.or(page.error);
-        bar.set_position(delivered.into());
-        bar.set_message(format!("({failed} failed again)"));
-        match page.last_failure_id {
-            last @ Some(_) => behind = last,
-            None => break,
-        }
-    }
-    bar.finish_and_clear();
-    let document = json!({ "redriven": delivered, "failed": failed, "error": error });
-    output.print(document, &format!("{delivered} records delivered, {failed} failed again"))?;
-    match error {
-        Some(error) => Err(Error::Negative(format!("the function failed: {error}"))),
-        None => Ok(()),
-    }
 }
 
 fn test(output: Output, id: &str, error: Option<String>) -> Result<(), Error> {

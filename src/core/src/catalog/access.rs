@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Refusal, Table};
 use crate::{
-    access::Policy,
+    access::{Policy, PolicyKind},
     model::{TableName, id::NodeId},
 };
 
@@ -75,6 +75,18 @@ pub struct ResourcePolicy {
     pub policy: Policy,
     /// When it was put, ms since 1970: DynamoDB's `RevisionId`.
     pub revision: u64,
+}
+
+impl ResourcePolicy {
+    /// The same policy for a table that has copies of the records of `source`.
+    pub fn for_other_table(&self, source: &TableName, other: &TableName) -> Self {
+        // A name in an ARN ends with the text, with a slash, or with a wildcard.
+        let renamed = ["\"", "/", "*"].iter().fold(self.policy.text().to_owned(), |text, end| {
+            text.replace(&format!(":table/{source}{end}"), &format!(":table/{other}{end}"))
+        });
+        let policy = Policy::parse(&renamed, PolicyKind::Resource).unwrap_or_else(|_| self.policy.clone());
+        Self { policy, revision: self.revision }
+    }
 }
 
 /// An attempt to change tables, keys, triggers or membership.

@@ -111,6 +111,15 @@ pub enum Command {
         /// Now, ms since 1970.
         now_ms: u64,
     },
+    /// Ends a table's stream and begins another, so that each change is in one of them. Since format 18.
+    ReplaceStream {
+        /// The table.
+        name: TableName,
+        /// The view type of the new stream.
+        view_type: StreamViewType,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
     /// Deletes a table.
     DeleteTable {
         /// The table.
@@ -157,10 +166,20 @@ pub enum Command {
         name: TableName,
         /// The retention, ms.
         retention_ms: u64,
+        /// How long unread records are kept, ms; absent: the default for this retention. Since format 18.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backlog_ms: Option<u64>,
         /// Whether the older records are kept in the archive.
         is_long: bool,
         /// Now, ms since 1970.
         now_ms: u64,
+    },
+    /// A disk needs the room of a table's unread records. Since format 18.
+    ShedBacklog {
+        /// The table.
+        table: TableId,
+        /// The records from before this time are no longer kept for readers, ms since 1970.
+        before_ms: u64,
     },
     /// Sets the newest format that a node knows.
     #[serde(rename = "Knows")]
@@ -232,6 +251,9 @@ pub struct Lineage {
     /// With `changes_end`: where the records of single streams ended, as far as that is known. Since format 17.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shard_ends: BTreeMap<u64, Cursor>,
+    /// The streams whose shards are reported as trimmed, but are still in the log for registered readers. Since format 18.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub held: BTreeSet<u64>,
 }
 
 /// The outcome of a command.

@@ -59,6 +59,12 @@ pub struct Consumer {
     /// If it is that of a sink: how often the sink has committed items of its failure table. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink_retry_count: Option<u64>,
+    /// When it last went past records that were gone, ms since 1970. It stays until the user dismisses it. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_ms: Option<u64>,
+    /// The patterns of the records that it is to get; none: all records. Absent: no member has joined since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filters: Option<Vec<String>>,
 }
 
 /// What a sink says of itself. It acknowledges records before it has written them.
@@ -164,6 +170,25 @@ pub enum ConsumerCommand {
         /// The count. A lower one than the stored count changes nothing.
         count: u64,
     },
+    /// A member is about to go past records that are trimmed. Since format 18, like the two following.
+    Lost {
+        /// The consumer.
+        key: ConsumerKey,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
+    /// The user has seen the consumer's loss.
+    DismissLoss {
+        /// The consumer.
+        key: ConsumerKey,
+    },
+    /// Changes [`Consumer::filters`]. Members that have joined keep theirs.
+    SetFilters {
+        /// The consumer.
+        key: ConsumerKey,
+        /// The patterns.
+        filters: Vec<String>,
+    },
     /// Deletes a consumer.
     Delete {
         /// The consumer.
@@ -200,6 +225,9 @@ pub struct Join {
     /// Whether the member replaces all others, moves the consumer to its start, and stays alone. Since format 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_exclusive: bool,
+    /// The patterns of the records that the member gets. Absent: it reads no record, or the format is older than 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filters: Option<Vec<String>>,
 }
 
 /// A member's progress in a shard.
@@ -269,6 +297,13 @@ impl Consumer {
             }
             Some(_) | None => initial,
         }
+    }
+
+    /// Whether a member with these patterns gets every record that the consumer is to get. Any other member would acknowledge
+    /// records that nobody has seen.
+    fn admits(&self, patterns: &[String]) -> bool {
+        let Some(own) = &self.filters else { return true };
+        patterns.is_empty() || (!own.is_empty() && own.iter().all(|pattern| patterns.contains(pattern)))
     }
 
     /// Whether the table is deleted and all its shards are completely read.
@@ -417,6 +452,21 @@ impl Catalog {
                 consumer.sink_retry_count = consumer.sink_retry_count.max(Some(count));
                 Ok(Outcome::Done)
             }
+            ConsumerCommand::Lost { key, now_ms } => {
+                let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+                consumer.lost_ms = consumer.lost_ms.max(Some(now_ms));
+                Ok(Outcome::Done)
+            }
+            ConsumerCommand::DismissLoss { key } => {
+                let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+                consumer.lost_ms = None;
+                Ok(Outcome::Done)
+            }
+            ConsumerCommand::SetFilters { key, filters } => {
+                let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+                consumer.filters = Some(filters);
+                Ok(Outcome::Done)
+            }
             ConsumerCommand::Delete { key, now_ms } => {
                 let consumer = self.consumers.remove(&key).ok_or_else(|| self.no_consumer(&key))?;
                 let (table, name) = key;
@@ -456,9 +506,20 @@ impl Catalog {
     }
 
     fn join_consumer(&mut self, join: Join) -> Result<Outcome, Refusal> {
-        let Join { table, name, member, node, streams, start, positions, now_ms, transactions, is_exclusive } =
-            join;
-        let id = self.table_read_by(&table, &name).ok_or(Refusal::NoTable(table))?.id;
+        let Join {
+            table,
+            name,
+            member,
+            node,
+            streams,
+            start,
+            positions,
+            now_ms,
+            transactions,
+            is_exclusive,
+            filters,
+        } = join;
+        let id = self.table_read_by(&table, &name).ok_or_else(|| Refusal::NoTable(table.clone()))?.id;
         let key = (id, name);
         let exists = self.consumers.contains_key(&key);
         if !exists && self.consumers.keys().filter(|(of, _)| *of == id).count() >= CONSUMERS_PER_TABLE_MAX {
@@ -479,10 +540,20 @@ impl Catalog {
                 due: None,
                 sink: None,
                 sink_retry_count: None,
+                lost_ms: None,
+                filters: None,
             };
             self.consumers.insert(key.clone(), new);
         }
         let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
+        if !is_exclusive && filters.as_ref().is_some_and(|filters| !consumer.admits(filters)) {
+            let (_, name) = &key;
+            return Err(Refusal::Invalid(format!(
+                "this filter is not that of consumer {name}, so it would acknowledge records that nobody has seen. To look at \
+                 records, use `watertable stream tail {table} --filter`. To change what the consumer gets, use `watertable \
+                 consumer filter {table} {name}`"
+            )));
+        }
         if is_exclusive && consumer.members.contains_key(&member) {
             return Ok(Outcome::Joined { table: id, created: false }); // a repeated command
         } else if is_exclusive {
@@ -514,6 +585,10 @@ impl Catalog {
             consumer.shards =
                 positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect_tree();
             consumer.streams = streams.unwrap_or(consumer.streams);
+        }
+        // A member with a wider filter may be only a visitor, so it does not change what the consumer is for.
+        if is_exclusive || consumer.filters.is_none() {
+            consumer.filters = filters;
         }
         consumer.transactions |= transactions;
         consumer.members.insert(member, Member { node, since_ms: now_ms, is_exclusive });

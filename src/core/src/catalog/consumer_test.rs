@@ -62,6 +62,7 @@ fn key() -> ConsumerKey {
 fn joining(member: u64, start: ConsumerStart) -> Join {
     Join {
         is_exclusive: false,
+        filters: None,
         table: name(),
         name: key().1,
         member,
@@ -276,4 +277,20 @@ fn an_exclusive_member_replaces_the_others_and_stays_alone() {
     assert!(matches!(join(&mut catalog, 9), Outcome::Refused(_)));
     leave(&mut catalog, 8);
     assert!(matches!(join(&mut catalog, 9), Outcome::Joined { .. }));
+}
+
+#[test]
+fn a_member_is_refused_if_its_filter_would_skip_records_of_the_consumer() {
+    let admits = |own: &[&str], other: &[&str]| {
+        let (mut catalog, _) = with_stream(1);
+        let mut join = |member, patterns: &[&str]| {
+            let filters = Some(patterns.iter().map(ToString::to_string).collect());
+            let join = Join { filters, ..joining(member, ConsumerStart::TrimHorizon) };
+            matches!(change(&mut catalog, ConsumerCommand::Join(Box::new(join))), Outcome::Joined { .. })
+        };
+        assert!(join(1, own));
+        join(2, other)
+    };
+    assert!(admits(&["a"], &["a"]) && admits(&["a"], &["b", "a"]) && admits(&["a"], &[]));
+    assert!(!admits(&[], &["a"]) && !admits(&["a"], &["b"]) && !admits(&["a", "b"], &["a"]));
 }

@@ -375,6 +375,7 @@ impl Catalog {
             archiving: Default::default(),
             recoveries: 0,
             forks: Vec::new(),
+            backlog: Default::default(),
         };
         self.tables.insert(id, index_table);
         id

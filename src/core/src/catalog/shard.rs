@@ -63,6 +63,9 @@ pub enum Streams {
     Only(u64),
     /// A stream and all later ones: turning the stream off and on again does not end the reader.
     Since(u64),
+    /// The streams from the first up to the second: an event source mapping that was moved to a later stream of its table.
+    /// Since format 18.
+    Between(u64, u64),
 }
 
 impl Streams {
@@ -71,13 +74,22 @@ impl Streams {
         match self {
             Self::Only(only) => stream_ms == only,
             Self::Since(first) => stream_ms >= first,
+            Self::Between(first, last) => (first..=last).contains(&stream_ms),
         }
     }
 
     /// The first stream, ms since 1970.
     pub fn first_ms(self) -> u64 {
-        let (Self::Only(first) | Self::Since(first)) = self;
+        let (Self::Only(first) | Self::Since(first) | Self::Between(first, _)) = self;
         first
+    }
+
+    /// The last stream, ms since 1970; `None`: later streams follow without end.
+    pub fn last_ms(self) -> Option<u64> {
+        match self {
+            Self::Only(last) | Self::Between(_, last) => Some(last),
+            Self::Since(_) => None,
+        }
     }
 
     /// The known shards of these streams, those of older streams first.

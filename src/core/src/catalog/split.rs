@@ -288,8 +288,9 @@ impl Catalog {
             oldest.filter_map(move |group| Some((table, self.partitions.get(&group)?)))
         });
         let is_due = |(table, parent): &(&Table, &Partition)| {
-            let is_needed =
-                |shard: ShardKey, known: &Shard| !known.trimmed || self.has_reader(table.id, shard);
+            let is_needed = |shard: ShardKey, known: &Shard| {
+                !known.trimmed || known.is_held || self.has_reader(table.id, shard)
+            };
             let has_needed_shard = table.streams.iter().any(|stream| {
                 let key = ShardKey { stream_ms: stream.stream_ms, group: parent.group };
                 stream.shards.get(&parent.group).is_some_and(|shard| is_needed(key, shard))

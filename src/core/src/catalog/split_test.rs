@@ -177,13 +177,18 @@ fn a_child_waits_for_its_parent_to_be_trimmed() {
 }
 
 #[test]
-fn records_from_before_a_raise_into_the_archive_keep_the_local_retention() {
+fn a_stream_that_has_used_the_archive_keeps_using_it() {
     let (mut catalog, _) = split();
-    for (retention_ms, now_ms) in [(7_000, 500), (9_000, 900)] {
-        catalog.execute(Command::SetRetention { name: name(), retention_ms, is_long: true, now_ms });
+    for (retention_ms, is_long, now_ms) in [(7_000, true, 500), (9_000, true, 900), (800, false, 950)] {
+        catalog.execute(Command::SetRetention {
+            name: name(),
+            retention_ms,
+            backlog_ms: None,
+            is_long,
+            now_ms,
+        });
     }
-    assert_eq!([499, 500].map(|created_ms| table(&catalog).retention_of(created_ms, 1_000)), [1_000, 9_000]);
-    catalog.execute(Command::SetRetention { name: name(), retention_ms: 800, is_long: false, now_ms: 950 });
+    assert_eq!(table(&catalog).archiving.long_since_ms, Some(500));
     assert!(table(&catalog).archiving.has_long_streams, "some records are only in the archive");
 }
 

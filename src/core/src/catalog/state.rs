@@ -8,9 +8,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessKey, AuditEvent, Authority, Billing, Command, Consumer, ConsumerKey, Fork, MemberCommand, Options,
-    OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Split, Stream, StreamStatus, TableIndex,
-    TableVectorIndex, Trigger,
+    AccessKey, AuditEvent, Authority, BacklogLimit, Billing, Command, Consumer, ConsumerKey, Fork,
+    MemberCommand, Options, OptionsChange, Outcome, Placement, Refusal, Rotation, Share, Split, Stream,
+    StreamStatus, TableIndex, TableVectorIndex, Trigger,
     archive::{Archive, Archiving},
     map::Map,
 };
@@ -149,6 +149,9 @@ pub struct Table {
     /// Where recoveries have forked the logs of its streams, oldest first. Since format 17.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forks: Vec<Fork>,
+    /// What limits the unread records of its triggers and consumers. Since format 18.
+    #[serde(default, skip_serializing_if = "BacklogLimit::is_default")]
+    pub backlog: BacklogLimit,
 }
 
 impl Table {
@@ -321,6 +324,9 @@ impl Catalog {
             Command::DeleteAccessKey { id } => self.delete_access_key(id),
             Command::Access(command) => self.change_access(command),
             Command::UpdateStream { name, stream, now_ms } => self.update_stream(name, stream, now_ms),
+            Command::ReplaceStream { name, view_type, now_ms } => {
+                self.replace_stream(name, view_type, now_ms)
+            }
             Command::DeleteTable { name, now_ms } => self.delete_table(name, now_ms, absent.is_some()),
             Command::Report(reports) => {
                 for report in reports {
@@ -351,8 +357,12 @@ impl Catalog {
                 self.discard_stream(&name, stream_ms);
                 Ok(Outcome::Done)
             }
-            Command::SetRetention { name, retention_ms, is_long, now_ms } => {
-                self.set_retention(&name, retention_ms, is_long, now_ms)
+            Command::SetRetention { name, retention_ms, backlog_ms, is_long, now_ms } => {
+                self.set_retention(&name, retention_ms, backlog_ms, is_long, now_ms)
+            }
+            Command::ShedBacklog { table, before_ms } => {
+                self.shed_backlog(table, before_ms);
+                Ok(Outcome::Done)
             }
             Command::Index(command) => self.change_indexes(command, absent),
             Command::SetNodeFormat { node, format } => {
@@ -444,6 +454,7 @@ impl Catalog {
             archiving: Archiving::default(),
             recoveries: 0,
             forks: Vec::new(),
+            backlog: Default::default(),
         };
         self.tables.insert(id, table);
         self.names.insert(name, id);

@@ -88,10 +88,15 @@ impl Stream {
         self.ended_ms == Some(DISCARDED_MS)
     }
 
-    /// Whether it is discarded, or ended longer ago than its records are kept.
+    /// Whether registered readers can still read some of its expired shards.
+    pub fn is_held(&self) -> bool {
+        self.shards.values().any(|shard| shard.is_held)
+    }
+
+    /// Whether it is discarded, or ended longer ago than its records are kept, and no registered reader holds it.
     pub fn has_outlived(&self, retention_ms: u64, now_ms: u64) -> bool {
         let outlived = |ms| now_ms.saturating_sub(ms) > retention_ms || ms > now_ms + AHEAD_MS_MAX;
-        self.is_discarded() || self.ended_ms.is_some_and(outlived)
+        (self.is_discarded() || self.ended_ms.is_some_and(outlived)) && !self.is_held()
     }
 }
 
@@ -149,6 +154,9 @@ pub struct Shard {
     /// If its partition is split and it is trimmed: no record was at or after this cursor. Absent: unknown. Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes_end: Option<Cursor>,
+    /// Whether registered readers can still read it, although it is `trimmed` for all others. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
 }
 
 impl Shard {
@@ -166,6 +174,12 @@ impl Table {
         self.streams.last()
     }
 
+    /// Whether a stream was replaced by the next one at the moment of its end.
+    pub fn is_replaced(&self, stream_ms: u64) -> bool {
+        let ended_ms = self.stream(stream_ms).and_then(|stream| stream.ended_ms);
+        ended_ms.is_some_and(|ended_ms| ended_ms > stream_ms && self.stream(ended_ms).is_some())
+    }
+
     /// Whether the stream was off before a partition opened its shard, so that some changes may be in no record. Also true if
     /// the previous stream is forgotten, because that one was closed long before.
     pub fn was_off_before(&self, stream: &Stream, group: GroupId) -> bool {
@@ -174,14 +188,11 @@ impl Table {
             return false;
         }
         let previous = self.streams.iter().rfind(|previous| previous.stream_ms < stream.stream_ms);
+        if previous.is_some_and(|previous| self.is_replaced(previous.stream_ms)) {
+            return false;
+        }
         let closed = previous.and_then(|previous| previous.shards.get(&group)?.closed);
         closed.map(|closed| closed + 1) != shard.map(|shard| shard.opened)
-    }
-
-    /// How long a record that was made at a time is kept for certain, ms, if the nodes keep records for `local_ms`.
-    pub fn retention_of(&self, created_ms: u64, local_ms: u64) -> u64 {
-        let is_only_local = self.archiving.long_since_ms.is_some_and(|since_ms| created_ms < since_ms);
-        if is_only_local { self.retention_ms.min(local_ms) } else { self.retention_ms }
     }
 
     /// Whether it is deleted, and the archive is still to get its last state. That must have whole transactions, so those with
@@ -265,14 +276,42 @@ impl Catalog {
         Ok(Outcome::Table(id))
     }
 
+    pub(super) fn replace_stream(
+        &mut self,
+        name: TableName,
+        view_type: StreamViewType,
+        now_ms: u64,
+    ) -> Result<Outcome, Refusal> {
+        let id = self.idle_table(&name)?;
+        let now_ms = self.fresh_ms(now_ms);
+        let table = self.tables.get_mut(&id).ok_or(Refusal::NoTable(name))?;
+        if let Some(running) = table.streams.last_mut().filter(|stream| stream.ended_ms.is_none()) {
+            if running.view_type == view_type {
+                return Ok(Outcome::Table(id)); // a repeated command
+            }
+            running.ended_ms = Some(now_ms);
+        }
+        table.streams.push(Stream::new(now_ms, view_type));
+        Ok(Outcome::Table(id))
+    }
+
     pub(super) fn set_retention(
         &mut self,
         name: &TableName,
         retention_ms: u64,
+        backlog_ms: Option<u64>,
         is_long: bool,
         now_ms: u64,
     ) -> Result<Outcome, Refusal> {
         let id = self.idle_table(name)?;
+        let has_backlogs = self.format >= format::BACKLOGS;
+        if let Some(table) = self.tables.get_mut(&id).filter(|_| has_backlogs) {
+            table.backlog.age_ms = backlog_ms;
+            // The user has agreed that the older records are deleted, also the unread ones.
+            if retention_ms < table.retention_ms && backlog_ms.is_none() {
+                self.shed_backlog(id, now_ms.saturating_sub(retention_ms));
+            }
+        }
         let tables = self.tables.get(&id).into_iter().flat_map(|table| self.with_index_tables(table));
         for changed in tables.map(|table| table.id).collect::<Vec<_>>() {
             let Some(table) = self.tables.get_mut(&changed) else { continue };
@@ -324,6 +363,7 @@ impl Catalog {
             let end = report.trimmed.unwrap_or(0);
             let shard =
                 stream.shards.entry(report.group).or_insert(Shard { opened: end, ..Shard::default() });
+            shard.is_held = report.lineage.held.contains(&stream.stream_ms);
             match reported {
                 Some((_, opened, closed)) => {
                     (shard.opened, shard.closed, shard.trimmed) = (*opened, *closed, false);
@@ -416,11 +456,15 @@ impl Catalog {
             }
         }
         for key @ (table, _) in &self.consumers.keys().cloned().collect::<Vec<_>>() {
-            let gone = removed(*table, self.consumers[key].streams);
+            let mut gone = removed(*table, self.consumers[key].streams);
             if !gone.is_empty()
                 && let Some(consumer) = self.consumers.get_mut(key)
             {
-                consumer.has_missed_stream |= gone.into_iter().any(|shard| !consumer.is_done(shard));
+                gone.retain(|shard| !consumer.is_done(*shard));
+                consumer.has_missed_stream |= !gone.is_empty();
+                if self.format >= format::BACKLOGS && gone.iter().any(|shard| !was_empty(*table, *shard)) {
+                    consumer.lost_ms = Some(now_ms);
+                }
             }
         }
     }

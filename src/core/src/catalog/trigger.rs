@@ -5,15 +5,16 @@
 //! over. Claims and rewinds raise a shard's epoch, and reports of older epochs are ignored: only one node at a time
 //! can move the progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Outcome, Refusal, ShardKey, Streams, TAGS_MAX, Table, archive::DeletedReader};
-use crate::delivery::{CopyProgress, InvokeProtocol, LaneProgress, Settings, shown_address};
+use crate::delivery::{CopyProgress, Destination, InvokeProtocol, LaneProgress, Settings, shown_address};
 use crate::model::{
     TableName, format,
     id::{DueTicket, NodeId, TableId, TriggerId},
+    limits::TABLE_NAME_LEN_MAX,
 };
 use crate::stream::Cursor;
 use crate::tree::CollectTree;
@@ -23,6 +24,12 @@ pub(crate) const TRIGGERS_PER_TABLE_MAX: usize = 20;
 
 /// For how long after its last failure a function counts as failing, if no record waits for it.
 const RECENT_FAILURE_MS: u64 = 120_000;
+
+/// How many dropped batches are remembered, so that none is counted twice.
+const DROPPED_BATCHES_MAX: usize = 64;
+
+/// What follows the name of a table in the name of its triggers' implied failure table.
+const FAILURE_TABLE_SUFFIX: &str = "-trigger-failures";
 
 /// The tag that holds the name of a trigger, as is the custom at AWS.
 pub const NAME_TAG: &str = "Name";
@@ -59,15 +66,43 @@ pub struct Trigger {
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeMap<String, String>,
-    /// When it last went past records that were gone, ms since 1970. A rewind clears it. Since format 12.
+    /// When it last went past records that were gone, ms since 1970. It stays until the user dismisses it. Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_ms: Option<u64>,
+    /// The records that it has discarded without a destination, until the user dismisses them. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<Dropped>,
     /// If it was restored: its ticket for the changes that were still due. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<DueTicket>,
     /// The ids that it had before restores gave it new ones. Its failure table may have records under them. Since format 17.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_ids: Vec<TriggerId>,
+}
+
+/// Records that a trigger has discarded, and that are kept nowhere.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dropped {
+    /// How many.
+    pub records: u64,
+    /// When the last one was discarded, ms since 1970.
+    pub at_ms: u64,
+    /// The ids of the last batches that were counted. A retry or a failover reports a batch again.
+    batches: VecDeque<u64>,
+}
+
+impl Dropped {
+    fn add(&mut self, batch: u64, records: u64, now_ms: u64) {
+        if self.batches.contains(&batch) {
+            return;
+        }
+        self.records += records;
+        self.at_ms = self.at_ms.max(now_ms);
+        self.batches.push_back(batch);
+        if self.batches.len() > DROPPED_BATCHES_MAX {
+            self.batches.pop_front();
+        }
+    }
 }
 
 /// The requested start of a trigger.
@@ -223,6 +258,35 @@ pub enum TriggerCommand {
         /// Now, ms since 1970.
         now_ms: u64,
     },
+    /// A delivery is about to discard records that no destination keeps. Since format 18, like the following.
+    Dropped {
+        /// The trigger.
+        id: TriggerId,
+        /// Identifies the records, also on another node.
+        batch: u64,
+        /// How many they are.
+        records: u64,
+        /// Now, ms since 1970.
+        now_ms: u64,
+    },
+    /// The user has seen the trigger's losses.
+    DismissLoss {
+        /// The trigger.
+        id: TriggerId,
+    },
+    /// The trigger's [implied failure table](Trigger::destination) now exists, and becomes its setting. Its deliveries use that
+    /// table already, so they go on.
+    AdoptFailureTable {
+        /// The trigger.
+        id: TriggerId,
+    },
+    /// An event source mapping goes on with a later stream of its table, once it has finished the earlier ones.
+    Continue {
+        /// The trigger.
+        id: TriggerId,
+        /// The later stream.
+        stream_ms: u64,
+    },
 }
 
 /// A trigger to create.
@@ -310,10 +374,37 @@ impl Trigger {
         self.name().map_or_else(|| self.id.to_string(), str::to_owned)
     }
 
-    /// Whether the rules for webhooks hold for it. An event source mapping, which reads only one stream, has Lambda's rules.
+    /// Whether it is an event source mapping of Lambda's API. Such a trigger is bound to its stream, and has Lambda's rules for
+    /// failures.
+    pub fn is_mapping(&self) -> bool {
+        self.streams.last_ms().is_some()
+    }
+
+    /// Whether the rules for webhooks hold for it.
     pub fn is_webhook(&self) -> bool {
-        matches!(self.streams, Streams::Since(_))
-            && InvokeProtocol::of(&self.target) == InvokeProtocol::Webhook
+        !self.is_mapping() && InvokeProtocol::of(&self.target) == InvokeProtocol::Webhook
+    }
+
+    /// Where its discarded records go; `None`: they are dropped. `table`: the name of its table.
+    ///
+    /// A limit on retries or age implies a failure table, because nobody sets such a limit in order to lose records.
+    pub fn destination(&self, table: &TableName) -> Option<Destination> {
+        let is_implied = self.settings.has_limit() && !self.settings.drops && !self.is_mapping();
+        let implied = || is_implied.then(|| Destination::Table(Self::implied_failure_table(table)));
+        self.settings.on_failure.clone().or_else(implied)
+    }
+
+    /// The failure table of those triggers of a table that name none.
+    pub fn implied_failure_table(table: &TableName) -> TableName {
+        let name = table.as_str();
+        let stem = &name[..name.len().min(TABLE_NAME_LEN_MAX - FAILURE_TABLE_SUFFIX.len())];
+        TableName::parse(&format!("{stem}{FAILURE_TABLE_SUFFIX}"))
+            .expect("a name stays valid with this suffix")
+    }
+
+    /// Whether it has lost or dropped records, and the user has not dismissed that.
+    pub fn has_loss(&self) -> bool {
+        self.lost_ms.is_some() || self.dropped.is_some()
     }
 
     /// The shards to deliver now.
@@ -487,7 +578,8 @@ impl Catalog {
             TriggerCommand::Rewind { id, starts, now_ms } => {
                 let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
                 trigger.rewind(&starts, self.format >= format::ACKNOWLEDGEMENTS);
-                trigger.lost_ms = None;
+                // Commands of older formats keep their meaning.
+                trigger.lost_ms.take_if(|_| self.format < format::BACKLOGS);
                 trigger.updated_ms = now_ms;
                 trigger.revision += 1;
                 Ok(Outcome::Trigger(id))
@@ -514,6 +606,25 @@ impl Catalog {
                 self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?.note_loss(now_ms);
                 Ok(Outcome::Done)
             }
+            TriggerCommand::Dropped { id, batch, records, now_ms } => {
+                let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
+                trigger.dropped.get_or_insert_default().add(batch, records, now_ms);
+                Ok(Outcome::Done)
+            }
+            TriggerCommand::DismissLoss { id } => {
+                let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
+                trigger.lost_ms = None;
+                trigger.dropped = None;
+                Ok(Outcome::Done)
+            }
+            TriggerCommand::AdoptFailureTable { id } => {
+                let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
+                if let Some(table) = self.tables.get(&trigger.table) {
+                    trigger.settings.on_failure = trigger.destination(&table.name);
+                }
+                Ok(Outcome::Done)
+            }
+            TriggerCommand::Continue { id, stream_ms } => self.continue_mapping(id, stream_ms),
             TriggerCommand::Redriven { id, now_ms } => {
                 let is_in_logs = self.format >= format::PROGRESS;
                 let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
@@ -529,13 +640,34 @@ impl Catalog {
         }
     }
 
+    fn continue_mapping(&mut self, id: TriggerId, stream_ms: u64) -> Result<Outcome, Refusal> {
+        let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
+        let exists = self.tables.get(&trigger.table).is_some_and(|table| table.stream(stream_ms).is_some());
+        match trigger.streams.last_ms() {
+            Some(last_ms) if exists && last_ms < stream_ms => {
+                trigger.streams = Streams::Between(trigger.streams.first_ms(), stream_ms);
+            }
+            Some(last_ms) if last_ms == stream_ms => {}
+            _ => {
+                let why =
+                    "only an event source mapping can be moved, and only to a later stream of its own table";
+                return Err(Refusal::Invalid(why.to_owned()));
+            }
+        }
+        Ok(Outcome::Trigger(id))
+    }
+
     fn create_trigger(&mut self, new: NewTrigger) -> Result<Outcome, Refusal> {
         let NewTrigger { id, table, streams, target, function, .. } = new;
         let stream_ms = streams.first_ms();
         let source = self.tables.values().find(|it| it.name == table && it.stream(stream_ms).is_some());
         let Some(source) = source.map(|table| table.id) else { return Err(Refusal::NoTable(table)) };
         let same = self.triggers.values().filter(|other| other.table == source);
-        if let Some(other) = same.clone().find(|other| other.target == target && other.streams == streams) {
+        let has_same_streams = |other: &Trigger| match streams.last_ms() {
+            Some(_) => other.streams.last_ms() == streams.last_ms(),
+            None => other.streams == streams,
+        };
+        if let Some(other) = same.clone().find(|other| other.target == target && has_same_streams(other)) {
             let function = function.unwrap_or_else(|| shown_address(&target));
             return Err(Refusal::TriggerExists { table, stream_ms, function, id: other.id });
         }
@@ -559,6 +691,7 @@ impl Catalog {
             shards: shards.collect_tree(),
             tags: new.tags,
             lost_ms: None,
+            dropped: None,
             due: None,
             former_ids: Vec::new(),
         };

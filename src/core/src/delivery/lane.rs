@@ -10,6 +10,8 @@
 //!   without a gap, and [`Lane::progress`] keeps their bounds, so that another node cuts the same batches.
 //! - A batch is never tried more often than the rules say; attempts that did not reach the function do not count.
 //!
+//! Outside of event source mappings, a lane with a limit [isolates](LaneSettings::isolating) the bad records of a batch.
+//!
 //! Where AWS documents nothing:
 //! - The pause after a failure doubles from 100 ms to 30 s. A webhook with limited retries gets at least a second after a
 //!   failure that counts.
@@ -29,13 +31,18 @@ use crate::stream::{Cursor, SequenceNumber};
 
 /// Largest batch, bytes of its records' events. Source: AWS Lambda Developer Guide, "Lambda quotas" (6 MB for a
 /// synchronous call), less room for the rest of the event and for the state of a window.
-pub(crate) const BATCH_BYTES_MAX: usize = 6 * 1024 * 1024 - 64 * 1024 - STATE_BYTES_MAX;
+pub const BATCH_BYTES_MAX: usize = 6 * 1024 * 1024 - 64 * 1024 - STATE_BYTES_MAX;
 const PAUSE_MS_MIN: u64 = 100;
 const PAUSE_MS_MAX: u64 = 30_000;
 /// The first pause between the attempts of a webhook whose retries are limited.
 const WEBHOOK_PAUSE_MS_MIN: u64 = 1000;
 /// The longest `Retry-After` that is honoured.
 const RETRY_AFTER_MS_MAX: u64 = 3_600_000;
+/// How often a lane that isolates bad records retries a whole batch, if only the age is limited.
+const WHOLE_RETRIES: u32 = 2;
+/// An isolated record is discarded this part (1/10) of the age limit early. The records behind it are about as old, and would
+/// otherwise reach the limit without ever being tried.
+const ISOLATED_LEAD_DIVISOR: u64 = 10;
 /// How long after the end of a tumbling window its records may still come, milliseconds.
 const WINDOW_GRACE_MS: u64 = 1000;
 /// Largest state of a tumbling window that is saved, bytes. Our limit: it is logged with every call.
@@ -73,10 +80,14 @@ pub struct LaneSettings {
     tumbling_ms: u64,
     /// For how long an [outage](FailureCause::Outage) does not count; 0: Lambda's rules hold.
     outage_ms: u64,
+    /// Once a batch has been retried this often, it is bisected as if that were set; `None`: never.
+    whole_retries: Option<u32>,
+    /// How much earlier than its age limit a record is discarded that has failed by itself, ms.
+    isolated_lead_ms: u64,
 }
 
 impl LaneSettings {
-    /// The rules for a trigger's settings, if the stream keeps its records for `retention_ms`.
+    /// The rules for a trigger's settings, if the table keeps unread records for `retention_ms`.
     pub fn new(settings: &Settings, retention_ms: u64) -> Self {
         Self {
             batch_size: settings.batch_size as usize,
@@ -86,7 +97,18 @@ impl LaneSettings {
             bisect: settings.bisect,
             tumbling_ms: settings.tumbling_ms,
             outage_ms: 0,
+            whole_retries: None,
+            isolated_lead_ms: 0,
         }
+    }
+
+    /// The same rules, but only records that fail by themselves are discarded for a limit.
+    ///
+    /// A batch first gets its retries as a whole, so that it keeps its name through a passing failure.
+    pub fn isolating(self, settings: &Settings) -> Self {
+        let whole_retries = settings.has_limit().then(|| settings.retries_max.unwrap_or(WHOLE_RETRIES));
+        let own_age_ms = settings.record_age_ms_max.filter(|age_ms| *age_ms <= self.age_ms_max);
+        Self { whole_retries, isolated_lead_ms: own_age_ms.unwrap_or(0) / ISOLATED_LEAD_DIVISOR, ..self }
     }
 
     /// The same rules for a webhook that may be down for `outage_ms`.
@@ -101,17 +123,8 @@ impl LaneSettings {
 
     /// The rules for copied items. An item stays in its table, so it never becomes too old.
     pub(super) fn for_items(self) -> Self {
-        Self { age_ms_max: u64::MAX, ..self.while_copying() }
+        Self { age_ms_max: u64::MAX, isolated_lead_ms: 0, ..self.while_copying() }
     }
-}
-
-/// The first records of a shard, if they are kept for less than the stream's retention.
-#[derive(Clone, Copy, Debug)]
-pub struct ShortLived {
-    /// The last entry with such records.
-    pub last_index: u64,
-    /// How long they are kept, ms.
-    pub retention_ms: u64,
 }
 
 /// Why records are given up; the names are Lambda's.
@@ -225,7 +238,6 @@ enum Cut {
 #[derive(Debug)]
 pub struct Lane {
     settings: LaneSettings,
-    short_lived: Option<ShortLived>,
     records: VecDeque<LaneRecord>,
     bytes: usize,
     pending: VecDeque<BatchState>,
@@ -264,7 +276,6 @@ impl Lane {
         }
         Self {
             settings,
-            short_lived: None,
             records: VecDeque::new(),
             bytes: 0,
             pending: progress.pending.into_iter().map(BatchState::new).collect(),
@@ -429,16 +440,20 @@ impl Lane {
         self.is_flushing = true;
     }
 
-    /// Says which records must be given up earlier than the others, because they are trimmed earlier.
-    pub fn set_short_lived(&mut self, short_lived: Option<ShortLived>) {
-        self.short_lived = short_lived;
-    }
-
     /// The first moment at which a record is too old, ms since 1970.
     fn too_old_ms(&self, at: Cursor, created_ms: u64) -> u64 {
-        let short_lived = self.short_lived.filter(|short_lived| at.index <= short_lived.last_index);
-        let age_ms_max = short_lived.map_or(u64::MAX, |it| it.retention_ms).min(self.settings.age_ms_max);
-        created_ms.saturating_add(age_ms_max).saturating_add(1)
+        let is_isolated = self.pending.front().is_some_and(|front| {
+            let is_alone = front.batch.to == at && self.oldest().is_some_and(|(oldest, _)| oldest == at);
+            is_alone && front.batch.attempts > 0
+        });
+        let lead_ms = if is_isolated { self.settings.isolated_lead_ms } else { 0 };
+        created_ms.saturating_add(self.settings.age_ms_max - lead_ms).saturating_add(1)
+    }
+
+    /// Whether the batch at the front is bisected if it fails now.
+    fn bisects(&self) -> bool {
+        let calls = self.pending.front().map_or(0, |front| front.batch.calls);
+        self.settings.bisect || self.settings.whole_retries.is_some_and(|retries| calls >= retries)
     }
 
     /// Decides the next step.
@@ -486,6 +501,10 @@ impl Lane {
             let is_exhausted = self.settings.retries_max.is_some_and(|max| front.batch.attempts > max);
             return if old > 0 || is_over {
                 self.discard(old, DiscardReason::RecordAgeExceeded)
+            } else if is_exhausted && count > 1 && self.settings.whole_retries.is_some() {
+                // The limit was lowered after the batch had failed, so its records were never tried apart.
+                self.front().batch.attempts = 0;
+                continue;
             } else if is_exhausted {
                 self.discard(count, DiscardReason::RetryAttemptsExhausted)
             } else if front.retry_at_ms > now_ms {
@@ -618,7 +637,7 @@ impl Lane {
                     window.state = state;
                 }
                 let failure = CallFailure::new(format!("the function reports a failure at {number}"));
-                self.failed(count - done, done > 0 && self.settings.bisect, failure, now_ms);
+                self.failed(count - done, done > 0 && self.bisects(), failure, now_ms);
             }
             Verdict::Failed(failure) if is_excused => self.front().pause(failure, now_ms),
             Verdict::Failed(failure) if failure.cause == FailureCause::Size && count > 1 => {
@@ -657,13 +676,17 @@ impl Lane {
 
     /// `is_split`: the records before the failed one have left, which replaces halving the batch.
     fn failed(&mut self, count: usize, is_split: bool, failure: CallFailure, now_ms: u64) {
-        let halves = self.settings.bisect && !is_split && count > 1;
+        let halves = self.bisects() && !is_split && count > 1;
+        let isolates = self.settings.whole_retries.is_some();
         let middle = halves.then(|| self.records[count / 2 - 1].at());
         let has_webhook_rules = self.settings.outage_ms > 0;
         let front = self.front();
         front.batch.calls += 1;
         if !halves && !is_split {
             front.batch.attempts += 1;
+        } else if isolates {
+            // The failures so far may be those of other records.
+            front.batch.attempts = 0;
         }
         let whole = front.batch;
         if let Some(middle) = middle {

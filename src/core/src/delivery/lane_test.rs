@@ -340,20 +340,6 @@ fn records_that_are_too_old_are_given_up_one_by_one() {
 }
 
 #[test]
-fn records_that_are_trimmed_earlier_are_given_up_earlier() {
-    let mut lane = lane(&Settings { retries_max: None, ..settings() });
-    offer(&mut lane, 0..2, 0);
-    lane.set_short_lived(Some(ShortLived { last_index: parcel(0, 0).number.index, retention_ms: 1_000 }));
-    assert_eq!(call(&mut lane, 1_000), [0, 1]);
-    lane.on_response(failed(), 1_000);
-    assert_eq!(lane.next_action(1_000), LaneAction::Wait(Some(1_001)));
-    let LaneAction::Discard(batch, ..) = lane.next_action(1_001) else { panic!("the first is too old") };
-    assert_eq!(batch.records.len(), 1);
-    lane.on_discarded(1_001);
-    assert_eq!(call(&mut lane, RETENTION_MS), [1]);
-}
-
-#[test]
 fn without_a_limit_of_age_the_stream_has_one() {
     let mut lane = lane(&Settings { retries_max: None, ..settings() });
     offer(&mut lane, 0..1, 0);
@@ -724,5 +710,43 @@ proptest! {
         for index in &world.given_up {
             prop_assert!(world.attempts[index] > retries, "{} was tried {} times", index, world.attempts[index]);
         }
+    }
+}
+
+/// Runs a lane that isolates bad records to its end. Returns what was delivered, and what was discarded.
+fn isolate(settings: &Settings, count: u64, bad: &[u64]) -> (Vec<u64>, Vec<u64>) {
+    let rules = LaneSettings::new(settings, RETENTION_MS).isolating(settings);
+    let mut lane = Lane::new(rules, LaneProgress::default());
+    offer(&mut lane, 0..count, 0);
+    lane.end();
+    let indexes = |batch: Batch| batch.records.iter().map(|record| record.number.index).collect::<Vec<_>>();
+    let (mut accepted, mut discarded, mut now_ms) = (Vec::new(), Vec::new(), 0);
+    loop {
+        match lane.next_action(now_ms) {
+            LaneAction::Call(batch) => {
+                let batch = indexes(batch);
+                let is_bad = batch.iter().any(|index| bad.contains(index));
+                accepted.extend(batch.into_iter().filter(|_| !is_bad));
+                lane.on_response(if is_bad { failed() } else { delivered() }, now_ms);
+            }
+            LaneAction::Discard(batch, ..) => {
+                discarded.extend(indexes(batch));
+                lane.on_discarded(now_ms);
+            }
+            LaneAction::Wait(until_ms) => now_ms = until_ms.expect("something is left to do"),
+            LaneAction::Done => return (accepted, discarded),
+        }
+    }
+}
+
+#[test]
+fn a_limit_discards_only_the_records_that_fail_by_themselves() {
+    let by_retries = |retries| Settings { retries_max: Some(retries), ..Settings::default() };
+    let by_age = Settings { record_age_ms_max: Some(60_000), ..Settings::default() };
+    for (settings, bad) in
+        [(by_retries(0), vec![0, 41, 99]), (by_retries(2), vec![17, 18]), (by_age, vec![17])]
+    {
+        let good = (0..100).filter(|index| !bad.contains(index)).collect();
+        assert_eq!(isolate(&settings, 100, &bad), (good, bad));
     }
 }

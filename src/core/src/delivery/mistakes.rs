@@ -21,12 +21,26 @@ const EVENTS: [&str; 3] = ["INSERT", "MODIFY", "REMOVE"];
 const TYPES: [&str; 8] = ["S", "N", "B", "BOOL", "NULL", "SS", "NS", "BS"];
 
 /// Why a valid pattern cannot mean what its author wants, as a sentence about it.
-pub fn mistake_in(pattern: &str) -> Option<String> {
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mistake {
+    /// No record matches.
+    #[error("{0}")]
+    NeverMatches(String),
+    /// A condition holds for every record.
+    #[error("{0}")]
+    AlwaysMatches(String),
+}
+
+/// Finds the mistake in a valid pattern, if it has one.
+pub fn mistake_in(pattern: &str) -> Option<Mistake> {
     let value = serde_json::from_str(pattern).ok()?;
-    let never = why_never(&mut Vec::new(), &value).map(|why| format!("can never match: {why}"));
-    let always =
-        || why_always(&[], &value).map(|why| format!("has a condition that every record meets: {why}"));
-    never.or_else(always).map(|mistake| format!("the filter {pattern} {mistake}"))
+    if let Some(why) = why_never(&mut Vec::new(), &value) {
+        return Some(Mistake::NeverMatches(format!("the filter {pattern} can never match: {why}")));
+    }
+    let why = why_always(&[], &value)?;
+    Some(Mistake::AlwaysMatches(format!(
+        "the filter {pattern} has a condition that every record meets: {why}"
+    )))
 }
 
 /// `"exists": false` holds for all records at a place where none has a plain value.

@@ -113,13 +113,24 @@ impl CallFailure {
     }
 }
 
+/// How a function reports which records have failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reports {
+    /// Its response is ignored, as Lambda does unless it is told otherwise.
+    Ignored,
+    /// It may respond with anything, but a list of failures counts.
+    Optional,
+    /// Its response must be empty or a report.
+    Required,
+}
+
 /// What is needed to interpret a response.
 #[derive(Clone, Copy)]
 pub struct ResponseContext<'a> {
     /// How the function is reached.
     pub protocol: InvokeProtocol,
-    /// Whether the function reports which records have failed.
-    pub report_failures: bool,
+    /// How `batchItemFailures` in the response is read.
+    pub reports: Reports,
     /// Whether it must return the state of a tumbling window.
     pub wants_state: bool,
     /// Whether the batch has a record with this sequence number.
@@ -135,8 +146,20 @@ impl FunctionResponse {
 
     /// What a function that has not failed reports. Errors: the report is malformed, so the whole batch has failed.
     fn reported(&self, context: ResponseContext<'_>) -> Result<Verdict, String> {
-        let value = if context.report_failures || context.wants_state { self.value()? } else { Value::Null };
-        let lowest = if context.report_failures { lowest_failure(&value, context.contains)? } else { None };
+        let value = match context.reports {
+            Reports::Required => self.value()?,
+            Reports::Ignored | Reports::Optional if context.wants_state => self.value()?,
+            Reports::Optional if self.body.trim_ascii_start().starts_with(b"{") => {
+                self.value().unwrap_or_default()
+            }
+            Reports::Ignored | Reports::Optional => Value::Null,
+        };
+        let is_report = match context.reports {
+            Reports::Ignored => false,
+            Reports::Optional => value.is_object(),
+            Reports::Required => true,
+        };
+        let lowest = if is_report { lowest_failure(&value, context.contains)? } else { None };
         let state = match value.get("state") {
             _ if !context.wants_state => Bytes::new(),
             Some(state @ Value::Object(_)) => {
@@ -155,13 +178,25 @@ impl FunctionResponse {
     fn was_not_called(&self, protocol: InvokeProtocol) -> bool {
         match (protocol, self.status) {
             (_, 429 | 503) => true,
-            // From a proxy in front of it. From Lambda's runtime emulator, 502 is a crashed runtime.
-            (InvokeProtocol::Webhook, status) => status == 502,
+            // From a gateway in front of it, unless Lambda's runtime emulator reports a crashed runtime.
+            (_, 502) => !self.names_function_error(),
+            (InvokeProtocol::Webhook, _) => false,
             (InvokeProtocol::Lambda, _) if self.function_error.is_some() => false,
             // The emulator does not name its errors.
             (InvokeProtocol::Lambda, 404 | 409) => true,
             (InvokeProtocol::Lambda, status) => status >= 400 && self.has_error_type,
         }
+    }
+
+    /// Whether the response may come from a gateway that did not reach the function, or from the function itself. Gateways
+    /// answer 404 while they have no route, 504 if they cannot connect, and 520 and above for similar causes.
+    pub fn may_be_from_gateway(&self) -> bool {
+        matches!(self.status, 404 | 504 | 520..) && !self.names_function_error()
+    }
+
+    /// Whether a runtime says that the function has run, and has failed.
+    fn names_function_error(&self) -> bool {
+        self.function_error.is_some() || self.value().is_ok_and(|value| value.get("errorType").is_some())
     }
 
     /// The failure shown by status, header or an error object.
@@ -270,10 +305,43 @@ mod tests {
         let contains = |at: SequenceNumber| (3..8).contains(&at.index);
         answer.verdict(ResponseContext {
             protocol,
-            report_failures: true,
+            reports: Reports::Required,
             wants_state: state,
             contains: &contains,
         })
+    }
+
+    #[test]
+    fn without_the_option_any_response_is_a_success_except_a_list_of_failures() {
+        let verdict = |reports, body: &str| {
+            let body = body.replace("#5", &number(5).to_string()).into();
+            let answer = FunctionResponse { status: 200, function_error: None, has_error_type: false, body };
+            let contains = |at: SequenceNumber| at.index == 5;
+            answer.verdict(ResponseContext {
+                protocol: InvokeProtocol::Webhook,
+                reports,
+                wants_state: false,
+                contains: &contains,
+            })
+        };
+        let delivered = Verdict::Delivered { state: Bytes::new() };
+        for body in ["OK", "<html>", "{not json", "[1]", r#"{"ok":true}"#] {
+            assert_eq!(verdict(Reports::Optional, body), delivered, "{body}");
+        }
+        let list = r##"{"batchItemFailures":[{"itemIdentifier":"#5"}]}"##;
+        assert_eq!(
+            verdict(Reports::Optional, list),
+            Verdict::FailedFrom { number: number(5), state: Bytes::new() }
+        );
+        assert_eq!(verdict(Reports::Ignored, list), delivered);
+        assert!(matches!(verdict(Reports::Optional, &list.replace("#5", "x")), Verdict::Failed(_)));
+    }
+
+    #[test]
+    fn a_502_is_an_attempt_only_if_a_runtime_names_the_error() {
+        let verdict = |body| verdict(InvokeProtocol::Lambda, 502, None, body, false);
+        assert!(matches!(verdict("<html>Bad Gateway</html>"), Verdict::Busy(_)));
+        assert!(matches!(verdict(r#"{"errorType":"Runtime.ExitError"}"#), Verdict::Failed(_)));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub struct Settings {
     pub parallel: u32,
     /// How often a batch that failed is tried again: 0 to 10,000; absent: until its records are too old.
     pub retries_max: Option<u32>,
-    /// Age at which a record is given up, milliseconds: 60,000 to 604,800,000; absent: the stream's retention.
+    /// Age at which a record is given up, milliseconds: 60,000 to 604,800,000; absent: when its table no longer keeps it.
     pub record_age_ms_max: Option<u64>,
     /// Whether a batch that failed is tried again in two halves.
     pub bisect: bool,
@@ -54,8 +54,11 @@ pub struct Settings {
     pub tumbling_ms: u64,
     /// Which records are delivered: those that one of these patterns matches, or all if there are none.
     pub filters: Vec<String>,
-    /// Where records go that are given up; absent: they are lost.
+    /// Where discarded records go; absent: see `Trigger::destination`.
     pub on_failure: Option<Destination>,
+    /// Whether the user has chosen that discarded records go nowhere. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drops: bool,
     /// How long a call may take, milliseconds: 1 to 900,000.
     pub timeout_ms: u64,
     /// The secret that calls are signed with.
@@ -128,6 +131,7 @@ impl Default for Settings {
             tumbling_ms: 0,
             filters: Vec::new(),
             on_failure: None,
+            drops: false,
             timeout_ms: 60_000,
             secret: None,
             concurrency: Concurrency::ByTarget,
@@ -178,6 +182,11 @@ impl Settings {
             Concurrency::Unlimited => None,
             Concurrency::AtMost(calls) => Some(calls),
         }
+    }
+
+    /// Whether a record that keeps failing is discarded, for its retries or for its age.
+    pub fn has_limit(&self) -> bool {
+        self.retries_max.is_some() || self.record_age_ms_max.is_some()
     }
 
     /// Checks the settings and returns their filter. Errors: the first setting that is invalid.

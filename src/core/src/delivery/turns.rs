@@ -44,6 +44,11 @@ impl CallLimit {
         Some(Self { queue, calls_max, grace_ms: settings.timeout_ms.min(GRACE_MS_MAX) })
     }
 
+    /// The limit that lets a trigger have one redrive at a time.
+    pub fn of_redrives(id: TriggerId) -> Self {
+        Self { queue: format!("redrive {id}"), calls_max: 1, grace_ms: GRACE_MS_MAX }
+    }
+
     /// How long a turn lasts after it was granted or renewed, milliseconds.
     pub fn lease_ms(&self) -> u64 {
         TURN_RENEWAL_MS.saturating_add(self.grace_ms)

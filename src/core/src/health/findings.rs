@@ -47,6 +47,7 @@ pub(crate) fn of(
     findings.extend(describer.change_findings());
     findings.extend(describer.security_findings());
     findings.extend(describer.erasure_finding());
+    findings.extend(describer.backlog_finding());
     findings.extend(super::archive::findings(catalog, view));
     findings.extend(super::scrub::findings(view));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity)); // stable: equally bad ones keep their order
@@ -164,6 +165,22 @@ impl Describer<'_> {
         }
         let text = format!("Trimmed records are erased late from the log of {}.", listed(names));
         let advice = "The node's log says why. Erasing needs some free space on the disk.";
+        Some(finding(Severity::Warning, text, advice))
+    }
+
+    /// Nodes on which unread records have used half of the room that they can get.
+    fn backlog_finding(&self) -> Option<Finding> {
+        let reports = self.view.reports.iter();
+        let tight = reports.filter(|(_, report)| report.backlog_bytes > report.backlog_room_bytes);
+        let names: Vec<String> = tight.map(|(node, _)| self.name(*node)).collect();
+        if names.is_empty() {
+            return None;
+        }
+        let text = format!(
+            "Unread records are filling the disk of {}. When it is nearly full, the oldest of them are deleted.",
+            listed(names)
+        );
+        let advice = "Let the triggers and consumers that are behind catch up, delete those that you no longer need, or add disk space.";
         Some(finding(Severity::Warning, text, advice))
     }
 

@@ -36,6 +36,12 @@ pub struct NodeReport {
     /// For how long trimmed records have been due to be erased from its log, seconds.
     #[serde(default)]
     pub erasure_backlog_seconds: u64,
+    /// About how many bytes of its log are kept only for registered readers, or for a retention that was raised.
+    #[serde(default)]
+    pub backlog_bytes: u64,
+    /// How many more bytes its disk takes before such records are deleted to make room.
+    #[serde(default)]
+    pub backlog_room_bytes: u64,
     /// How it fares with repairs.
     #[serde(default)]
     pub repair: RepairReport,

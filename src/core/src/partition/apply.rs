@@ -1,13 +1,13 @@
 //! Applies log entries: total, deterministic, without reads.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::{borrow::Cow, ops::RangeInclusive, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Birth, Checkpoints, IndexSize, IndexState, RecentCalls, Seal, Share,
-    entry::{Body, Changes, Control, Entry, Offload, Offset},
+    entry::{Body, Changes, Control, Entry, ExpiredRecords, Offload, Offset},
     expiry,
 };
 use crate::{
@@ -40,6 +40,10 @@ pub struct State {
     /// move `trimmed_end` on, while the catalog still lists these streams. Older versions skip this, and report a gap instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shard_ends: Vec<(u64, Offset)>,
+    /// The trims that wait for registered readers, oldest first. All other readers see the log [as if they had
+    /// happened](Self::visible). There is one for each closed shard that they pass, and the newest. Since format 18.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expired: Vec<ExpiredRecords>,
     /// The part of the log above the trim horizon that is only in the archive. Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offloaded: Option<Arc<Offload>>,
@@ -235,10 +239,34 @@ impl State {
                 shard.since_ms = before_ms.map(|ms| ms.max(shard.since_ms.unwrap_or(0)));
             }
         }
+        self.expired.retain(|expiry| expiry.index > to);
         self.offloaded.take_if(|offloaded| offloaded.index <= to);
         self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
         self.shards.iter_mut().for_each(|shard| shard.forget_rollovers(to));
         readers.retain(|stream_ms| self.keeps_readers(stream_ms));
+    }
+
+    /// The state for readers that are not registered: for them, the stream ends at its retention.
+    pub fn visible(&self) -> Cow<'_, Self> {
+        let mut visible = Cow::Borrowed(self);
+        for ExpiredRecords { index, changes_end, before_ms } in &self.expired {
+            visible.to_mut().trim(*index, *changes_end, *before_ms, &mut Checkpoints::default());
+        }
+        visible
+    }
+
+    /// Applies [`Control::Expire`].
+    fn expire(&mut self, expiry: ExpiredRecords) {
+        let last = self.expired.last().map(|last| last.index);
+        if Some(expiry.index) <= last.max(self.trimmed) {
+            return;
+        }
+        // A later expiry stands for the one before it, unless only that one knows where the records of a shard ended.
+        let before_last = self.expired.iter().rev().nth(1).map(|earlier| earlier.index);
+        if !self.shards.iter().any(|shard| before_last < shard.closed && shard.closed <= last) {
+            self.expired.pop();
+        }
+        self.expired.push(expiry);
     }
 
     /// Applies the entry at `position`; `None` is an entry of Raft's own, which changes only the position. Adds the
@@ -379,6 +407,11 @@ impl State {
                 self.trim(to, changes_end, before_ms, readers);
                 ApplyOutcome::Trimmed
             }
+            Control::Expire(expiry) => {
+                assert!(expiry.index < index, "an expiry at {index} reaches {}", expiry.index);
+                self.expire(expiry);
+                ApplyOutcome::Trimmed
+            }
             Control::Progress(progress) => {
                 for (reader, kept) in progress {
                     readers.store(reader, kept.filter(|_| self.keeps_readers(reader.stream_ms)));
@@ -472,6 +505,30 @@ mod tests {
         state.trim(20, Some(after(19)), None, &mut Checkpoints::default());
         assert!(state.has_finished(100, after(8)));
         assert!(!state.has_finished(100, after(7)));
+    }
+
+    #[test]
+    fn other_readers_see_expired_records_as_if_they_were_trimmed() {
+        let shard = |stream_ms, opened, closed| ShardState {
+            stream_ms,
+            view_type: StreamViewType::KeysOnly,
+            opened,
+            closed,
+            closed_ms: closed,
+            rollovers: Vec::new(),
+            since_ms: None,
+        };
+        let mut held =
+            State { shards: vec![shard(100, 1, Some(10)), shard(200, 12, None)], ..State::default() };
+        let mut trimmed = held.clone();
+        for index in [5, 10, 15, 20] {
+            let (changes_end, before_ms) =
+                (Some(Offset { index: index - 1, ordinal: 1 }), Some(index * 1000));
+            held.expire(ExpiredRecords { index, changes_end, before_ms });
+            trimmed.trim(index, changes_end, before_ms, &mut Checkpoints::default());
+            assert_eq!(*held.visible(), trimmed);
+        }
+        assert_eq!((held.trimmed, held.shards.len(), held.expired.len()), (None, 2, 2));
     }
 
     #[test]

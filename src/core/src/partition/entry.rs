@@ -193,12 +193,25 @@ pub enum Control {
     Misdated(MisdatedSpan),
     /// Fills a new vector index with older items, or clears a deleted one. Since format 17.
     Vectors(VectorStep),
+    /// Records have reached their retention, but stay in the log because a registered reader still needs them. Since format 18.
+    Expire(ExpiredRecords),
+}
+
+/// The end of the records that only registered readers can still read. The fields are those of [`Control::Trim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpiredRecords {
+    /// The last index that has expired.
+    pub index: u64,
+    /// No change from here on is at or below that index; absent: unknown.
+    pub changes_end: Option<Offset>,
+    /// All that has expired was stamped before this time, ms since 1970; absent: unknown.
+    pub before_ms: Option<u64>,
 }
 
 impl Control {
     /// Whether the log of a split partition takes it.
     pub fn may_follow_seal(&self) -> bool {
-        matches!(self, Self::Trim { .. } | Self::Progress(_) | Self::Offload(_))
+        matches!(self, Self::Trim { .. } | Self::Expire(_) | Self::Progress(_) | Self::Offload(_))
     }
 }
 

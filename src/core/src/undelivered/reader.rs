@@ -12,7 +12,7 @@ use super::{
 use crate::{
     catalog::{
         Consumer, ConsumerShard, ConsumerStart, ShardKey, ShardPosition, ShardProgress, StartingPosition,
-        Streams, Trigger,
+        Trigger,
         archive::{ArchivedShard, RestoredReaders, Resumption},
     },
     model::{format, id::TableId},
@@ -107,7 +107,7 @@ impl Reader {
             Kind::Consumer(_, consumer) => consumer.streams,
             Kind::Trigger(trigger) => trigger.streams,
         };
-        let reads_another = matches!(streams, Streams::Only(stream_ms) if stream_ms != scope.stream_ms);
+        let reads_another = streams.last_ms().is_some() && !streams.contains(scope.stream_ms);
         reads_another.then_some("it reads only a stream that was not on at that moment")
     }
 

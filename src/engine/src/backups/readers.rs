@@ -14,6 +14,7 @@ use watertable_core::{
         archive::{
             ArchiveCommand, Failure, Readers, Recipe, Restore, RestoredReaders, Service, ServiceRestore, Span,
         },
+        default_backlog_ms,
     },
     delivery::Destination,
     model::{
@@ -120,7 +121,7 @@ fn scope(run: &Run<'_>, restore: &Restore, service: &ServiceRestore, time_ms: u6
         target: definition.table,
         stream_ms,
         time_ms,
-        retention_ms: definition.retention_ms,
+        retention_ms: default_backlog_ms(definition.retention_ms),
         is_latest: latest_ms <= time_ms + slack_ms,
     })
 }

@@ -41,7 +41,7 @@ use self::{
 use super::{
     Error, Feeds, Lag, check_interval, is_at_risk, lock,
     progress::{checkpoint_holder, consumer_reader, decode_position},
-    triggers::{check_filter, find_streams, require_members},
+    triggers::{Placement, check_filter, find_streams, require_members},
 };
 use crate::node::{LOOKUPS_MAX, ReadTimeline};
 
@@ -74,6 +74,8 @@ pub struct OpenConsumer {
     pub position: Option<String>,
     /// Which records the program wants.
     pub filter: Filter,
+    /// The patterns of that filter.
+    pub patterns: Vec<String>,
     /// Which attributes of their images it wants; absent: all.
     pub projection: Option<Projection>,
     /// How many records it may be sent at first.
@@ -126,6 +128,8 @@ impl Drop for Registration {
 pub(super) struct MeasuredLag {
     /// Age of the oldest unacknowledged record, ms; 0: there is none. At least the retention if some are trimmed.
     pub oldest_ms: u64,
+    /// Whether unacknowledged records are trimmed.
+    has_gap: bool,
     /// Whether a warning was logged that records are about to be trimmed.
     warned: bool,
 }
@@ -156,6 +160,33 @@ impl Feeds {
         let now_ms = (self.node.catalog().format >= format::SERVICE).then(|| self.node.now_ms());
         let delete = ConsumerCommand::Delete { key: (table.id, name.to_owned()), now_ms };
         self.node.command(Command::Consumer(delete)).await.map(drop)
+    }
+
+    /// Notes that a consumer has lost records.
+    pub(crate) async fn note_consumer_loss(&self, key: ConsumerKey) -> Result<(), Error> {
+        if self.node.catalog().format < format::BACKLOGS {
+            return Ok(());
+        }
+        let lost = ConsumerCommand::Lost { key, now_ms: self.node.now_ms() };
+        self.node.command(Command::Consumer(lost)).await.map(drop)
+    }
+
+    /// Forgets that a consumer has lost records.
+    pub(crate) async fn dismiss_consumer_loss(&self, key: ConsumerKey) -> Result<(), Error> {
+        self.node.require_format(format::BACKLOGS, "dismissals of losses")?;
+        self.node.command(Command::Consumer(ConsumerCommand::DismissLoss { key })).await.map(drop)
+    }
+
+    /// Changes which records the members of a consumer must get.
+    pub(crate) async fn set_consumer_filters(
+        &self,
+        key: ConsumerKey,
+        patterns: &[String],
+    ) -> Result<(), Error> {
+        self.node.require_format(format::BACKLOGS, "filters of consumers")?;
+        Filter::parse(patterns).map_err(|error| Error::Invalid(error.to_string()))?;
+        let set = ConsumerCommand::SetFilters { key, filters: canonical(patterns) };
+        self.node.command(Command::Consumer(set)).await.map(drop)
     }
 
     /// Stores what a sink says of itself, unless the catalog has that already.
@@ -216,7 +247,7 @@ impl Feeds {
             let why = "has not finished an earlier stream of its table, and would skip the rest of that: read it first";
             return Err(Error::InUse(format!("{name} {why}")));
         }
-        let starts = self.starts(&table, streams, start).await?;
+        let starts = self.starts(&table, streams, start, Placement::Rewind).await?;
         let member = self.node.random();
         let _registration = Registration::new(self, member);
         let join = Join {
@@ -233,6 +264,7 @@ impl Feeds {
             now_ms: self.node.now_ms(),
             transactions: false,
             is_exclusive: false,
+            filters: None,
         };
         self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
         let leave =
@@ -298,6 +330,9 @@ impl Feeds {
         if options.positions && options.start == ConsumerStart::Position {
             replacement::remove_members(&self.node, &catalog, &(table.id, options.name.clone())).await?;
         }
+        // A member that joins without credit may only be moving or creating the consumer.
+        let reads =
+            catalog.format >= format::BACKLOGS && (options.credit > 0 || !options.patterns.is_empty());
         let member = self.node.random();
         // Listed here before the catalog knows the member, so that `lost_members` never reports it.
         let registration = Registration::new(self, member);
@@ -312,6 +347,7 @@ impl Feeds {
             now_ms: self.node.now_ms(),
             transactions: options.transactions,
             is_exclusive: options.is_exclusive,
+            filters: reads.then(|| canonical(&options.patterns)),
         };
         let outcome = self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
         let Outcome::Joined { table, created } = outcome else {
@@ -343,7 +379,7 @@ impl Feeds {
             ConsumerStart::Snapshot => StartingPosition::Snapshot,
             ConsumerStart::Latest | ConsumerStart::Position => StartingPosition::Latest,
         };
-        let starts = self.starts(table, streams, start).await?;
+        let starts = self.starts(table, streams, start, Placement::New).await?;
         let position = |start: ShardStart| match start {
             ShardStart::Copy { from, .. } => ShardPosition::Copying { after: None, next: from },
             ShardStart::Horizon | ShardStart::At(_) => ShardPosition::At(start.cursor()),
@@ -374,20 +410,50 @@ impl Feeds {
         Ok((streams, after_gap.collect_tree()))
     }
 
-    /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds. A deleted table and
-    /// a new one of its name have the same labels, so the larger lag stands for both.
+    /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds.
     pub(super) fn consumer_lags(&self) -> Vec<(String, u64)> {
+        self.labelled_consumers(
+            lock(&self.state.lags).iter().map(|(key, measured)| (key, measured.oldest_ms)),
+        )
+    }
+
+    /// Whether each consumer has a loss that is not dismissed: labels, and 1 or 0. The catalog's leader lists them. A consumer
+    /// without members has not come to its gap yet, so the node that has measured the gap lists that.
+    pub(super) fn consumer_losses(&self) -> Vec<(String, u64)> {
         let catalog = self.node.catalog();
-        let mut lags: BTreeMap<String, u64> = BTreeMap::new();
-        for ((table, name), measured) in lock(&self.state.lags).iter() {
+        let consumers = catalog.consumers.iter().filter(|_| self.node.leads_catalog());
+        let noted = consumers.map(|(key, consumer)| (key, u64::from(consumer.lost_ms.is_some())));
+        let lags = lock(&self.state.lags);
+        let measured = lags.iter().filter(|(_, measured)| measured.has_gap).map(|(key, _)| (key, 1));
+        self.labelled_consumers(noted.chain(measured))
+    }
+
+    /// Replaces the keys of consumers by their Prometheus labels. A deleted table and a new one of its name have the same labels,
+    /// so the larger value stands for both.
+    fn labelled_consumers<'a>(
+        &self,
+        values: impl Iterator<Item = (&'a ConsumerKey, u64)>,
+    ) -> Vec<(String, u64)> {
+        let catalog = self.node.catalog();
+        let mut labelled: BTreeMap<String, u64> = BTreeMap::new();
+        for ((table, name), value) in values {
             let Some(table) = catalog.tables.get(table) else { continue };
             let table = table.label(self.node.is_encrypted());
             let name = name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let lag = lags.entry(format!("{{consumer=\"{name}\",table=\"{table}\"}}")).or_default();
-            *lag = measured.oldest_ms.max(*lag);
+            let largest = labelled.entry(format!("{{consumer=\"{name}\",table=\"{table}\"}}")).or_default();
+            *largest = value.max(*largest);
         }
-        lags.into_iter().collect()
+        labelled.into_iter().collect()
     }
+}
+
+/// Patterns in a form that does not depend on how a program's library writes JSON.
+fn canonical(patterns: &[String]) -> Vec<String> {
+    let rewritten = |pattern: &String| {
+        serde_json::from_str::<serde_json::Value>(pattern)
+            .map_or_else(|_| pattern.clone(), |value| value.to_string())
+    };
+    patterns.iter().map(rewritten).collect()
 }
 
 /// Removes members that are gone, measures how far consumers are behind, and forgets obsolete readers. Runs until the
@@ -470,11 +536,13 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
     }
     let mut measured = stream::iter(unfinished).buffer_unordered(LOOKUPS_MAX);
     let mut ages: BTreeMap<ConsumerKey, u64> = BTreeMap::new();
+    let mut with_gaps = BTreeSet::new();
     while let Some((key, table, lag)) = measured.next().await {
         let last_ms = || lock(&feeds.state.lags).get(key).map_or(0, |last| last.oldest_ms);
         let age_ms = lag.age_ms.unwrap_or_else(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 });
         let oldest = ages.entry(key.clone()).or_default();
         *oldest = age_ms.max(*oldest);
+        with_gaps.extend(lag.has_gap.then_some(key));
     }
     let mut lags = lock(&feeds.state.lags);
     lags.retain(|key, _| ages.contains_key(key));
@@ -483,9 +551,10 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
         let Some(table) = catalog.tables.get(table) else { continue };
         let known = lags.entry(key.clone()).or_default();
         known.oldest_ms = oldest_ms;
-        let at_risk = is_at_risk(&feeds.node, table, oldest_ms);
+        known.has_gap = with_gaps.contains(&key);
+        let at_risk = is_at_risk(table, oldest_ms);
         if at_risk && !known.warned {
-            tracing::warn!(consumer = %name, table = %table.label(feeds.node.is_encrypted()), oldest_ms, "a consumer is behind by half of the retention: it may soon lose records");
+            tracing::warn!(consumer = %name, table = %table.label(feeds.node.is_encrypted()), oldest_ms, "a consumer is behind by half of the retention");
         }
         known.warned = at_risk;
     }

@@ -115,7 +115,7 @@ impl Feeds {
         let mut has_finished = false;
         for shard in consumer.readable_shards(table).into_iter().filter(|shard| is_closed(table, *shard)) {
             let Some(assigned) = consumer.shards.get(&shard) else { continue };
-            if let Ok((_, ShardPosition::At(cursor))) = self.find_position(key, shard, assigned).await
+            if let Ok((_, ShardPosition::At(cursor))) = self.node.find_position(key, shard, assigned).await
                 && !owes_gap(table, consumer, shard, cursor)
                 && assigned.gap_at.max(assigned.recovered_at).is_none_or(|fork| cursor > Some(fork))
                 && self.rest_of(table, shard, cursor, consumer.due).await == Rest::Nothing
@@ -164,7 +164,7 @@ impl Feeds {
         due: Option<DueTicket>,
     ) -> Rest {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
-        let request = PageRequest { due, ..PageRequest::at_once(cursor, 1) };
+        let request = PageRequest::at_once(cursor, 1).registered(due);
         match self.node.records(&stream, ShardRef::Partition(shard.group), request).await {
             Ok(page) if !page.records.is_empty() => Rest::Records,
             Ok(page) if page.next.is_none() => Rest::Nothing,

@@ -32,7 +32,7 @@ impl Lag {
         if is_outdated && self.has_gap { Self::default() } else { self }
     }
 
-    /// Measures the lag of a reader at a cursor; `None`: at the trim horizon. `due`: its ticket, if it was restored.
+    /// Measures the lag of a registered reader at a cursor; `None`: at the trim horizon. `due`: its ticket, if it was restored.
     pub(crate) async fn measure(
         node: &Node,
         table: &Table,
@@ -40,14 +40,23 @@ impl Lag {
         cursor: Option<Cursor>,
         due: Option<DueTicket>,
     ) -> Self {
+        Self::of_request(node, table, shard, PageRequest::at_once(cursor, 1).registered(due)).await
+    }
+
+    /// Measures the age of the oldest record that any reader can get.
+    pub(crate) async fn of_horizon(node: &Node, table: &Table, shard: ShardKey) -> Self {
+        Self::of_request(node, table, shard, PageRequest::at_once(None, 1)).await
+    }
+
+    async fn of_request(node: &Node, table: &Table, shard: ShardKey, request: PageRequest) -> Self {
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
         let first = async |cursor| {
-            let request = PageRequest { due, ..PageRequest::at_once(cursor, 1) };
+            let request = PageRequest { cursor, ..request };
             node.records(&stream, ShardRef::Partition(shard.group), request).await
         };
         let mut has_gap = false;
         let read = async {
-            match first(cursor).await {
+            match first(request.cursor).await {
                 Err(Error::Trimmed) => {
                     has_gap = true;
                     first(None).await
@@ -76,8 +85,8 @@ impl Lag {
     ) -> Option<(u64, bool)> {
         let count = async {
             let partition = ShardRef::Partition(shard.group);
-            let end = node.locate(stream, partition, Start::Latest).await.ok()??;
-            let request = PageRequest { due, ..PageRequest::at_once(cursor, usize::MAX) };
+            let end = node.locate_in_backlog(shard, Start::Latest).await.ok()?;
+            let request = PageRequest::at_once(cursor, usize::MAX).registered(due);
             let page = node.records(stream, partition, request).await.ok()?;
             let (read, first) = (page.records.len() as u64, page.records.first()?.sequence_number.index);
             Some(match page.next.filter(|next| *next < end) {
@@ -109,10 +118,10 @@ impl Lag {
     }
 }
 
-/// Whether a consumer risks losing records: its oldest unacknowledged record is older than half the retention.
-pub(crate) fn is_at_risk(node: &Node, table: &Table, oldest_ms: u64) -> bool {
-    let created_ms = node.now_ms().saturating_sub(oldest_ms);
-    oldest_ms > table.retention_of(created_ms, node.local_retention_ms()) / 2
+/// Whether a consumer is far behind: its oldest unacknowledged record is older than half the retention. That is long before the
+/// table stops keeping it.
+pub(crate) fn is_at_risk(table: &Table, oldest_ms: u64) -> bool {
+    oldest_ms > table.retention_ms / 2
 }
 
 #[cfg(test)]

@@ -16,12 +16,11 @@ use futures::{
     future::{BoxFuture, join_all},
     stream::FuturesUnordered,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use tokio::{sync::Notify, time::timeout};
 use watertable_core::{
     catalog::{
-        Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ShardKey,
-        ShardPosition, ShardProgress,
+        Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ShardKey, ShardProgress,
     },
     model::id::{GroupId, TriggerId},
     partition::{Checkpoint, Control, ReaderId},
@@ -29,7 +28,10 @@ use watertable_core::{
 };
 
 use super::{Error, Feeds, lock};
-use crate::node::{Replica, decode, encode};
+pub(super) use crate::node::checkpoints::{
+    checkpoint_holder, consumer_reader, decode_position, trigger_reader,
+};
+use crate::node::{Replica, encode};
 
 /// How long reports on consumers are collected before they are stored together.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
@@ -37,41 +39,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a partition may take to forget readers.
 const FORGET_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn reader_in(catalog: &Catalog, shard: ShardKey, id: u128) -> ReaderId {
-    ReaderId { id: id ^ catalog.reader_salt(shard.group), stream_ms: shard.stream_ms }
-}
-
-/// The reader that stands for a trigger in a shard.
-pub(super) fn trigger_reader(catalog: &Catalog, id: TriggerId, shard: ShardKey) -> ReaderId {
-    reader_in(catalog, shard, id.0)
-}
-
-/// The reader that stands for a consumer in a shard.
-pub(super) fn consumer_reader(catalog: &Catalog, key: &ConsumerKey, shard: ShardKey, epoch: u64) -> ReaderId {
-    let (table, name) = key;
-    reader_in(catalog, shard, ConsumerShard::reader_id(*table, name, epoch))
-}
-
-/// The partition whose log has the checkpoints of consumers in the shards of `group`: the one that has its first hash now.
-/// Transactions move these checkpoints, and a split partition takes none.
-pub(super) fn checkpoint_holder(catalog: &Catalog, group: GroupId) -> GroupId {
-    let of_first_hash = || {
-        let partition = catalog.partitions.get(&group)?;
-        catalog.partition_of(catalog.tables.get(&partition.table)?, partition.range.first)
-    };
-    of_first_hash().map_or(group, |holder| holder.group)
-}
-
 /// Encodes a position for storage.
 pub(super) fn encode_checkpoint<T: Serialize>(epoch: u64, position: &T) -> Checkpoint {
     Checkpoint { epoch, position: encode(position), number: 0 }
-}
-
-/// Decodes a stored position; `None` if that fails, as with one written by a newer version.
-pub(super) fn decode_position<T: DeserializeOwned>(checkpoint: &Checkpoint) -> Option<T> {
-    decode(&checkpoint.position)
-        .inspect_err(|error| tracing::warn!(%error, "cannot decode a reader's position"))
-        .ok()
 }
 
 /// Reports on consumers that are to be stored, and the state of this node's deliveries.
@@ -197,29 +167,6 @@ impl Feeds {
         Ok(())
     }
 
-    /// Where a consumer is in a shard, and the checkpoint in its log.
-    pub(super) async fn find_position(
-        &self,
-        key: &ConsumerKey,
-        shard: ShardKey,
-        assigned: &ConsumerShard,
-    ) -> Result<(Option<Checkpoint>, ShardPosition), Error> {
-        if !self.node.logs_store_checkpoints() {
-            return Ok((None, assigned.position.clone()));
-        }
-        let catalog = self.node.catalog();
-        let reader = consumer_reader(&catalog, key, shard, assigned.epoch);
-        let checkpoint = self.node.load_checkpoint(checkpoint_holder(&catalog, shard.group), reader).await?;
-        let position = checkpoint.as_ref().and_then(decode_position::<ShardPosition>);
-        let is_newest = checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.epoch >= assigned.epoch);
-        let position = match position {
-            Some(position) if is_newest => position,
-            // The log may lack what was acknowledged when the shard last changed hands; the catalog has it.
-            position => position.max(Some(assigned.position.clone())).unwrap_or(ShardPosition::At(None)),
-        };
-        Ok((checkpoint, position))
-    }
-
     /// Returns the consumer with its current positions, from the logs of its partitions. Also returns the shards whose
     /// partitions did not respond. They keep the catalog's older positions.
     pub(crate) async fn with_positions(
@@ -229,7 +176,7 @@ impl Feeds {
     ) -> (Consumer, BTreeSet<ShardKey>) {
         let open = consumer.shards.iter_mut().filter(|(_, assigned)| !assigned.position.is_done());
         let outdated = join_all(open.map(async |(shard, assigned)| {
-            let Ok((_, position)) = self.find_position(key, *shard, assigned).await else {
+            let Ok((_, position)) = self.node.find_position(key, *shard, assigned).await else {
                 return Some(*shard);
             };
             assigned.position = position;

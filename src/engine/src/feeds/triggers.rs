@@ -8,6 +8,7 @@ pub(super) mod function;
 pub(super) mod lags;
 pub(super) mod memory;
 mod read;
+pub(super) mod redrive;
 pub(super) mod shard;
 pub(super) mod turn;
 
@@ -24,8 +25,8 @@ use watertable_core::{
         StartingPosition, Streams, Table, Trigger, TriggerCommand,
     },
     delivery::{
-        Batch, CallFailure, Concurrency, Destination, FailureCause, Filter, LaneRecord, RecordFormat,
-        Settings, Verdict, check_target,
+        Batch, CallFailure, Concurrency, Destination, Filter, LaneRecord, RecordFormat, Settings, Verdict,
+        check_target,
     },
     model::{
         StreamViewType, TableName, format,
@@ -35,7 +36,7 @@ use watertable_core::{
     tree::CollectTree,
 };
 
-use self::{failures::FailedRecord, function::Caller};
+use self::function::Caller;
 use super::{
     Error, Feeds, copy,
     progress::{decode_position, trigger_reader},
@@ -43,7 +44,7 @@ use super::{
 use crate::node::{LOOKUPS_MAX, Node, ShardRef};
 
 /// The problem of a trigger whose records were trimmed.
-pub(crate) const LOST: &str = "records were older than the stream's retention before they could be delivered";
+pub(crate) const LOST: &str = "records were trimmed before they could be delivered";
 /// How often to look for deliveries that have ended and must start again, while there are triggers.
 const TICK: Duration = Duration::from_millis(250);
 /// How long a function may take in a test call, ms: less than clients wait for the response, which is 5 s by default.
@@ -90,6 +91,15 @@ fn wanted(catalog: &Catalog) -> impl Iterator<Item = (TriggerId, ShardKey)> + '_
         let shards = catalog.tables.get(&trigger.table).map(|table| trigger.readable_shards(table));
         shards.into_iter().flatten().map(|shard| (trigger.id, shard))
     })
+}
+
+/// Whether a reader is given its first position, or another one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placement {
+    /// It starts within the retention, like a reader that is not registered.
+    New,
+    /// It can go back as far as the log does. Otherwise a rewind to the oldest record would skip its own backlog.
+    Rewind,
 }
 
 /// A trigger to be created.
@@ -163,7 +173,7 @@ impl Feeds {
             self.node.look_up(|catalog| find_streams(catalog, &table, only.as_ref())).await?;
         self.check_settings(&settings, &table, Some(view_type))?;
         self.check_start(start, &settings)?;
-        let starts = self.starts(&table_now, streams, start).await?;
+        let starts = self.starts(&table_now, streams, start, Placement::New).await?;
         let (id, now_ms) = (random_id(&self.node), self.node.now_ms());
         let new = NewTrigger {
             id,
@@ -232,9 +242,26 @@ impl Feeds {
         let trigger = self.trigger(id).await?;
         let table = self.node.catalog().tables.get(&trigger.table).cloned().ok_or_else(Error::no_table)?;
         self.check_start(start, &trigger.settings)?;
-        let starts = self.starts(&table, trigger.streams, start).await?;
+        let starts = self.starts(&table, trigger.streams, start, Placement::Rewind).await?;
         self.change_trigger(TriggerCommand::Rewind { id, starts, now_ms: self.node.now_ms() }).await?;
         self.trigger(id).await
+    }
+
+    /// Notes that a trigger has lost records.
+    pub(crate) async fn note_trigger_loss(&self, id: TriggerId) -> Result<(), Error> {
+        self.change_trigger(TriggerCommand::Lost { id, now_ms: self.node.now_ms() }).await
+    }
+
+    /// Forgets that a trigger has lost or dropped records.
+    pub(crate) async fn dismiss_trigger_loss(&self, id: TriggerId) -> Result<(), Error> {
+        self.node.require_format(format::BACKLOGS, "dismissals of losses")?;
+        self.change_trigger(TriggerCommand::DismissLoss { id }).await
+    }
+
+    /// Has an event source mapping go on with a later stream of its table.
+    pub(crate) async fn continue_mapping(&self, id: TriggerId, stream_ms: u64) -> Result<(), Error> {
+        self.node.require_format(format::BACKLOGS, "mappings that go on with a new stream")?;
+        self.change_trigger(TriggerCommand::Continue { id, stream_ms }).await
     }
 
     async fn change_trigger(&self, command: TriggerCommand) -> Result<(), Error> {
@@ -271,6 +298,9 @@ impl Feeds {
         if settings.outage_ms.is_some() || settings.client_certificate.is_some() {
             self.node.require_format(format::WEBHOOKS, "times for outages, and client certificates")?;
         }
+        if settings.drops {
+            self.node.require_format(format::BACKLOGS, "triggers that drop their failed records")?;
+        }
         function::client_identity(settings)?;
         require_members(&self.node, &filter)?;
         view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))?;
@@ -278,6 +308,13 @@ impl Feeds {
             Some(Destination::Table(to)) if to == table => Err(Error::Invalid(format!(
                 "the on-failure destination must not be {table} itself: failed records would be delivered again and again"
             ))),
+            // It is created when it is needed.
+            Some(Destination::Table(to))
+                if *to == Trigger::implied_failure_table(table)
+                    && self.node.catalog().table(to).is_none() =>
+            {
+                Ok(())
+            }
             Some(Destination::Table(to)) => failures::check(&self.node.catalog(), to),
             Some(Destination::Url(_)) | None => Ok(()),
         }
@@ -290,6 +327,7 @@ impl Feeds {
         table: &Table,
         streams: Streams,
         start: StartingPosition,
+        placement: Placement,
     ) -> Result<BTreeMap<ShardKey, ShardStart>, Error> {
         if matches!(start, StartingPosition::Timestamp(ms) if ms > self.node.now_ms()) {
             return Err(Error::Invalid("the starting time must not lie in the future".to_owned()));
@@ -301,7 +339,14 @@ impl Feeds {
         let locate = |shard: ShardKey| async move {
             let arn = StreamArn { table: table.name.clone(), stream_ms: shard.stream_ms };
             let partition = ShardRef::Partition(shard.group);
+            let in_backlog = async |start| self.node.locate_in_backlog(shard, start).await.map(Some);
             let cursor = match start {
+                StartingPosition::TrimHorizon if placement == Placement::Rewind => {
+                    in_backlog(Start::TrimHorizon).await
+                }
+                StartingPosition::Timestamp(ms) if placement == Placement::Rewind => {
+                    in_backlog(Start::Timestamp(ms)).await
+                }
                 StartingPosition::TrimHorizon => self
                     .node
                     .locate_on_leader(shard.group, shard.stream_ms, Start::TrimHorizon)
@@ -316,7 +361,8 @@ impl Feeds {
                 }
             };
             match cursor {
-                Err(Error::Trimmed) => Ok((shard, ShardStart::Horizon)), // closed and completely trimmed
+                // It is closed and completely trimmed, unless its expired records are kept for other readers.
+                Err(Error::Trimmed) => Ok((shard, end_if_held(&self.node, shard).await?)),
                 cursor => Ok::<_, Error>((shard, cursor?.map_or(ShardStart::Horizon, ShardStart::At))),
             }
         };
@@ -330,88 +376,7 @@ impl Feeds {
     }
 }
 
-/// The result of delivering given-up records again.
-#[derive(Clone, Debug, Default)]
-pub struct RedriveResult {
-    /// How many were delivered; they are deleted from the failure table.
-    pub delivered: usize,
-    /// How many failed again; they stay in the table.
-    pub failed: usize,
-    /// The id of the last record tried; present if there are more after it.
-    pub last: Option<String>,
-    /// The first error.
-    pub error: Option<String>,
-}
-
 impl Feeds {
-    /// Lists a trigger's records in its failure table after an id, oldest first, and says whether there are more.
-    pub(crate) async fn failures(
-        &self,
-        id: TriggerId,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<(Vec<FailedRecord>, bool), Error> {
-        let trigger = self.trigger(id).await?;
-        failures::list(&self.node, failures_table(&trigger)?, &trigger, after, limit).await
-    }
-
-    /// Calls a trigger's function again with given-up records, and deletes those that it accepts from the failure
-    /// table.
-    pub(crate) async fn redrive_trigger(
-        &self,
-        id: TriggerId,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<RedriveResult, Error> {
-        let trigger = self.trigger(id).await?;
-        let table = failures_table(&trigger)?;
-        let (failed, more) = failures::list(&self.node, table, &trigger, after, limit).await?;
-        let mut redriven = RedriveResult::default();
-        if more {
-            redriven.last = failed.last().map(|last| last.failure_id.clone());
-        }
-        let mut rest = failed.as_slice();
-        let mut batch_size = trigger.settings.batch_size as usize;
-        while let Some(first) = rest.first() {
-            let size = rest.iter().take(batch_size);
-            let (batch, later) =
-                rest.split_at(size.take_while(|other| other.shard_id == first.shard_id).count());
-            let shard = ShardId::parse(&first.shard_id);
-            let accepted = match self.call_once(&trigger, shard, batch).await {
-                Verdict::Delivered { .. } => batch,
-                Verdict::FailedFrom { number, .. } => {
-                    redriven
-                        .error
-                        .get_or_insert_with(|| format!("the function reports a failure at {number}"));
-                    let before = batch.iter().take_while(|failed| failed.number < Some(number)).count();
-                    batch.split_at(before).0
-                }
-                Verdict::Failed(failure) if failure.cause == FailureCause::Size && batch.len() > 1 => {
-                    batch_size = batch.len() / 2;
-                    continue;
-                }
-                Verdict::Failed(failure) | Verdict::Busy(failure) => {
-                    redriven.error.get_or_insert(failure.error);
-                    &[]
-                }
-            };
-            rest = later;
-            failures::delete(&self.node, table, accepted).await?;
-            redriven.delivered += accepted.len();
-            redriven.failed += batch.len() - accepted.len();
-        }
-        if redriven.delivered > 0 && redriven.failed == 0 {
-            let shards = self.with_progress(trigger).await.shards;
-            // The clock of the node that gave them up may be ahead.
-            let troubles = shards.values().filter_map(|shard| Some(shard.trouble.as_ref()?.at_ms + 1));
-            let now_ms = troubles.max().max(Some(self.node.now_ms())).unwrap_or_default();
-            if let Err(error) = self.change_trigger(TriggerCommand::Redriven { id, now_ms }).await {
-                tracing::debug!(%error, trigger = %id, "could not clear the trigger's last error");
-            }
-        }
-        Ok(redriven)
-    }
-
     /// Calls a trigger's function once without records; the result is not stored. Returns the error; `None`: it
     /// accepted the call.
     pub(crate) async fn test_trigger(&self, id: TriggerId) -> Result<Option<String>, Error> {
@@ -421,7 +386,7 @@ impl Feeds {
             trigger.settings.timeout_ms = trigger.settings.timeout_ms.min(TEST_TIMEOUT_MS);
         }
         let shard = ShardId { created_ms: trigger.streams.first_ms(), group: GroupId::CATALOG };
-        let call = self.call_once(&trigger, Some(shard), &[]);
+        let call = self.call_once(&trigger, Some(shard), Vec::new());
         let Ok(verdict) = tokio::time::timeout(Duration::from_millis(TEST_TIMEOUT_MS), call).await else {
             return Ok(Some(format!("the function did not answer within {TEST_TIMEOUT_MS} ms")));
         };
@@ -433,7 +398,12 @@ impl Feeds {
     }
 
     /// Calls a trigger's function once, outside its deliveries.
-    async fn call_once(&self, trigger: &Trigger, shard: Option<ShardId>, batch: &[FailedRecord]) -> Verdict {
+    async fn call_once(
+        &self,
+        trigger: &Trigger,
+        shard: Option<ShardId>,
+        records: Vec<LaneRecord>,
+    ) -> Verdict {
         let catalog = self.node.catalog();
         let (Some(shard), Some(table)) = (shard, catalog.tables.get(&trigger.table)) else {
             return Verdict::Failed(CallFailure::new(
@@ -441,7 +411,7 @@ impl Feeds {
             ));
         };
         // No retries are counted here, so there is no need to find out whether the function is down.
-        let settings = Settings { tumbling_ms: 0, retries_max: None, ..trigger.settings.clone() };
+        let settings = Settings { tumbling_ms: 0, outage_ms: Some(0), ..trigger.settings.clone() };
         let progress = trigger.shards.get(&shard.into());
         let rewinds = progress.map_or(0, ShardProgress::rewinds);
         let trigger = Trigger { settings, ..trigger.clone() };
@@ -449,20 +419,17 @@ impl Feeds {
             Ok(caller) => caller,
             Err(error) => return Verdict::Failed(CallFailure::new(error.to_string())),
         };
-        let parcel = |failed: &FailedRecord| {
-            Some(LaneRecord {
-                number: failed.number?,
-                created_ms: 0,
-                event: failed.record.clone().into(),
-                is_copy: failed.is_copy(),
-                unique_id: failed
-                    .event_id()
-                    .and_then(|id| events::unique_id(id, shard.group, failed.number?)),
-            })
-        };
-        let parcels = batch.iter().filter_map(parcel).collect();
         let turn = turn::acquire(self, caller.limit()).await;
-        Arc::new(caller).call(&self.node, Batch { records: parcels, calls: 0, window: None }, turn).await
+        Arc::new(caller).call(&self.node, Batch { records, calls: 0, window: None }, turn).await
+    }
+}
+
+/// Where a reader starts in a shard whose records are all past their retention.
+async fn end_if_held(node: &Node, shard: ShardKey) -> Result<ShardStart, Error> {
+    match node.locate_in_backlog(shard, Start::Latest).await {
+        Ok(end) => Ok(ShardStart::At(end)),
+        Err(Error::Trimmed) => Ok(ShardStart::Horizon),
+        Err(error) => Err(error),
     }
 }
 
@@ -507,15 +474,4 @@ pub(crate) fn check_filter(filter: &Filter, view_type: StreamViewType) -> Result
         return Err(Error::Invalid(why.to_owned()));
     }
     Ok(())
-}
-
-/// The failure table of a trigger. Errors: it has none.
-fn failures_table(trigger: &Trigger) -> Result<&TableName, Error> {
-    match &trigger.settings.on_failure {
-        Some(Destination::Table(table)) => Ok(table),
-        Some(Destination::Url(_)) | None => Err(Error::Invalid(
-            "this trigger does not store failed records: its on-failure destination is not a table"
-                .to_owned(),
-        )),
-    }
 }

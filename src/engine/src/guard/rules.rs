@@ -74,13 +74,14 @@ rules! {
         ListTriggerCalls as GetEventSourceMapping;
     "lambda", Resources, audited: true =>
         UpdateTrigger as UpdateEventSourceMapping, RewindTrigger as UpdateEventSourceMapping,
-        RedriveTrigger as UpdateEventSourceMapping, TestTrigger as UpdateEventSourceMapping,
+        RedriveTrigger as UpdateEventSourceMapping, DismissFailures as UpdateEventSourceMapping,
+        DismissTriggerLoss as UpdateEventSourceMapping, TestTrigger as UpdateEventSourceMapping,
         DeleteTrigger as DeleteEventSourceMapping, TagTrigger as TagResource, UntagTrigger as UntagResource;
     "lambda", Cluster, audited: false => ListTriggers as ListEventSourceMappings;
     "lambda", Cluster, audited: true => CreateTrigger as CreateEventSourceMapping;
 
     "watertable", Resources, audited: false => Consume, ReportSink as Consume, GetConsumer, ListConsumers;
-    "watertable", Resources, audited: true => RewindConsumer as Consume, DeleteConsumer, DiscardStream;
+    "watertable", Resources, audited: true => RewindConsumer as Consume, UpdateConsumer as Consume, DeleteConsumer, DiscardStream;
     "watertable", Cluster, audited: false =>
         GetClusterStatus, GetLoadHistory as GetClusterStatus, GetPlan as GetClusterStatus,
         GetScrubs as GetClusterStatus, GetMetrics, ServerReflectionInfo as DescribeApi;

@@ -1,6 +1,7 @@
 //! The cluster as one node sees it, and the state of this node's groups: the source of the cluster's health, its status
 //! and the simulator's invariants.
 
+use std::sync::atomic::Ordering;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::PoisonError,
@@ -28,6 +29,7 @@ use super::{
         broadcast::NodeRequest,
         request::{GetCondition, GetFunctionCalls, GetInventory, GetLoad, GetVitals, Vitals},
     },
+    shards::backlog,
 };
 use crate::telemetry::{FunctionCall, LoadSample, duration_gauge, gauge, render_process, unlabelled};
 
@@ -245,6 +247,10 @@ impl Node {
         plain("log_stalled", "1 while the disk hangs or is slow.", u64::from(is_stalled));
         let help = "For how long trimmed records have been due to be erased from the log.";
         plain("log_erasure_backlog_seconds", help, self.log().erasure_backlog().as_secs());
+        let help = "About how much of the log is past its time, and is kept for triggers and consumers that are behind.";
+        plain("stream_backlog_bytes", help, self.metrics().backlog_bytes.load(Ordering::Relaxed));
+        let help = "How much more the disk takes before the oldest of those records are deleted.";
+        plain("stream_backlog_room_bytes", help, backlog::room_bytes(self));
         let help = "Nodes that this one reaches only through another.";
         plain("cluster_links_cut", help, self.shared.peers.cut_off().len() as u64);
         plain("storage_items_bytes", "Disk taken by the items.", self.shared.items.size_bytes());
@@ -332,6 +338,8 @@ impl NodeRequest for GetCondition {
             is_throttling: node.metrics().is_throttling(),
             foreign_joins: node.shared.foreign_joins.addresses(),
             is_encrypted: node.is_encrypted(),
+            backlog_bytes: node.metrics().backlog_bytes.load(Ordering::Relaxed),
+            backlog_room_bytes: backlog::room_bytes(node),
             erasure_backlog_seconds: node.log().erasure_backlog().as_secs(),
             repair: repair::report(node),
             scrub: node.shared.scrubs.report(),

@@ -103,6 +103,7 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
         | Control::Misdated(_)
         | Control::CloseShard { .. }
         | Control::Trim { .. }
+        | Control::Expire(_)
         | Control::Indexes(_)
         | Control::Split { .. }
         | Control::Recount(_)

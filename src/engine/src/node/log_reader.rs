@@ -25,7 +25,14 @@ pub struct LogReader {
     /// Whether the last page was empty.
     is_idle: bool,
     wakes_at_any_entry: bool,
-    due: Option<DueTicket>,
+    registration: Option<Registration>,
+}
+
+/// What a trigger or a consumer shows when it reads. It then also gets the expired records that are still kept.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Registration {
+    /// If it was restored: its ticket for the changes that were still due.
+    pub due: Option<DueTicket>,
 }
 
 /// A request for the next page.
@@ -36,8 +43,8 @@ pub struct PageRequest {
     pub(crate) records_max: usize,
     pub(crate) wait_ms: u64,
     pub(crate) wakes_at_any_entry: bool,
-    /// The ticket of a restored reader.
-    pub(crate) due: Option<DueTicket>,
+    /// Present if a trigger or a consumer reads.
+    pub(crate) registration: Option<Registration>,
 }
 
 /// Consecutive records.
@@ -61,12 +68,12 @@ pub trait Source {
 impl LogReader {
     /// Creates a reader that continues from a position.
     pub fn new(position: ShardPosition) -> Self {
-        Self { position, is_idle: false, wakes_at_any_entry: false, due: None }
+        Self { position, is_idle: false, wakes_at_any_entry: false, registration: None }
     }
 
-    /// Also reads the changes that a restore has brought for the holder of this ticket.
-    pub(crate) fn show_ticket(&mut self, due: Option<DueTicket>) {
-        self.due = due;
+    /// Reads as a trigger or a consumer, with its ticket if it was restored.
+    pub(crate) fn register(&mut self, due: Option<DueTicket>) {
+        self.registration = Some(Registration { due });
     }
 
     /// Has the position move past entries without records at once: a resolved time waits for that.
@@ -102,7 +109,7 @@ impl LogReader {
             records_max,
             wait_ms,
             wakes_at_any_entry: self.wakes_at_any_entry,
-            due: self.due,
+            registration: self.registration,
         })
     }
 
@@ -140,7 +147,12 @@ impl LogReader {
 impl PageRequest {
     /// A request that does not wait for records.
     pub(crate) fn at_once(cursor: Option<Cursor>, records_max: usize) -> Self {
-        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false, due: None }
+        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false, registration: None }
+    }
+
+    /// The same for a trigger or a consumer, with its ticket if it was restored.
+    pub(crate) fn registered(self, due: Option<DueTicket>) -> Self {
+        Self { registration: Some(Registration { due }), ..self }
     }
 
     /// Reads the page. Pauses if the source is unavailable, so that the caller can simply send the next request.
@@ -155,8 +167,8 @@ impl PageRequest {
         }
     }
 
-    fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
-        let Self { cursor, records_max, wait_ms, wakes_at_any_entry, due } = self;
+    pub(super) fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
+        let Self { cursor, records_max, wait_ms, wakes_at_any_entry, registration } = self;
         let bytes_max = PAGE_BYTES;
         RecordsRequest {
             group,
@@ -170,7 +182,8 @@ impl PageRequest {
             consistent: false,
             last_index: None,
             timeline: None,
-            due,
+            due: registration.and_then(|registration| registration.due),
+            sees_backlog: registration.is_some(),
         }
     }
 }

@@ -359,6 +359,10 @@ impl ReplicaLoop {
                     let cause = "the partition has not logged the table's new indexes yet";
                     return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
                 }
+                if self.is_between_streams() {
+                    let cause = "the partition has not opened the table's new stream yet";
+                    return self.refuse(|| Error::Unavailable(cause.to_owned()), |_| true);
+                }
                 if self.are_indexes_lagging() {
                     let metrics = self.context.metrics.clone();
                     return self.refuse(|| metrics.throttle(), |_| true);
@@ -584,6 +588,16 @@ impl ReplicaLoop {
         deletion::is_deleted(&self.context.catalog.borrow(), self.table, &self.state.borrow())
     }
 
+    /// Whether the shard of a replaced stream is closed, and the next one is not open. A change would be in neither.
+    fn is_between_streams(&self) -> bool {
+        let state = self.state.borrow();
+        if state.open_shard().is_some() || state.newest_stream_ms == 0 {
+            return false;
+        }
+        let catalog = self.context.catalog.borrow();
+        catalog.tables.get(&self.table).is_some_and(|table| table.is_replaced(state.newest_stream_ms))
+    }
+
     fn has_logged_indexes(&self) -> bool {
         let catalog = self.context.catalog.borrow();
         let table = catalog.tables.get(&self.table);
@@ -686,6 +700,7 @@ fn merge_progress(
 fn frees_space(control: &Control) -> bool {
     match control {
         Control::Trim { .. }
+        | Control::Expire(_)
         | Control::Offload(_)
         | Control::DeleteTable { .. }
         | Control::OpenShard { .. }

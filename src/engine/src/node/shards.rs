@@ -1,10 +1,12 @@
 //! Streams as clients see them: listed, described, read.
 
+pub(super) mod backlog;
 pub(super) mod copy;
 pub(super) mod coverage;
 pub(super) mod entry_cache;
 mod flushes;
 pub(super) mod follow;
+mod holds;
 pub(super) mod index_reads;
 pub(super) mod offload;
 pub(super) mod reader;
@@ -18,7 +20,7 @@ pub(super) mod unlisted;
 use std::{sync::Arc, time::Duration};
 
 use watertable_core::{
-    catalog::{Catalog, ForgottenShard, ShardSpan, Stream, StreamStatus, Table},
+    catalog::{Catalog, ForgottenShard, ShardKey, ShardSpan, Stream, StreamStatus, Table},
     model::{
         Corrupt, Item, KeySchema, StreamViewType, TableName,
         id::{GroupId, TableId},
@@ -154,6 +156,7 @@ impl ShardRef {
             last_index: None,
             timeline: None,
             due: None,
+            sees_backlog: false,
         }
     }
 }
@@ -338,7 +341,12 @@ impl Node {
         stream_ms: u64,
         start: Start,
     ) -> Result<Cursor, Error> {
-        self.send(group, Locate { stream_ms, start }).await
+        self.send(group, Locate { stream_ms, start, sees_backlog: false }).await
+    }
+
+    /// The same for a trigger or a consumer that is moved. It can go back to the expired records that are still kept.
+    pub(crate) async fn locate_in_backlog(&self, shard: ShardKey, start: Start) -> Result<Cursor, Error> {
+        self.send(shard.group, Locate { stream_ms: shard.stream_ms, start, sees_backlog: true }).await
     }
 
     /// Returns a page of the records of a shard.
@@ -352,14 +360,15 @@ impl Node {
         shard: ShardRef,
         request: PageRequest,
     ) -> Result<RecordsPage, Error> {
-        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry, due } = request;
+        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry, registration } = request;
         let (resolved, span) = self.find_shard(arn, shard).await?;
         let request = RecordsRequest {
             records_max: records_max.min(RECORDS_PER_PAGE_MAX),
             bytes_max: PAGE_BYTES,
             wait_ms,
             wakes_at_any_entry,
-            due,
+            due: registration.and_then(|registration| registration.due),
+            sees_backlog: registration.is_some(),
             ..shard.request(span, arn.stream_ms, cursor)
         };
         let (page, is_confirmed) = match span.closed.zip(cursor) {

@@ -516,6 +516,7 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     tasks.spawn("trimmer", trimmer::run(node.clone()));
     let (log, environment) = (node.log().clone(), node.environment().clone());
     tasks.spawn("eraser", erasure::eraser::run(log, environment, node.shared.erase_within));
+    tasks.spawn("backlog", super::shards::backlog::run(node.clone()));
     tasks.spawn("offload", offload::run(node.clone()));
     let check_interval = settings.timing.heartbeat * 5 / 2;
     tasks.spawn("unconfirmed", unconfirmed::run(node.clone(), check_interval));

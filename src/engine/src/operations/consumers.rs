@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// In how many shards records are counted at once, and for how long further ones are begun.
-const COUNTS_AT_ONCE: usize = 8;
+pub(super) const COUNTS_AT_ONCE: usize = 8;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A consumer and its current progress.
@@ -41,6 +41,12 @@ pub struct ConsumerDescription {
     pub at_risk: bool,
     /// Whether records that are not acknowledged are gone.
     pub has_gap: bool,
+    /// When it last went past records that were gone, ms since 1970, unless that is dismissed.
+    pub lost_ms: Option<u64>,
+    /// How long its unread records are kept, ms.
+    pub backlog_ms: u64,
+    /// The patterns of the records that it is to get; none: all.
+    pub filters: Vec<String>,
     pub position: String,
     pub sink: Option<SinkReport>,
 }
@@ -149,8 +155,39 @@ pub async fn rewind(
     caller.set_audit_resource(format!("consumer/{name}"));
     let table_name = tables::parse_name(table)?;
     authorize_member(caller, &table_name, false)?;
+    // The rewind ends a gap, but the loss is to stay visible.
+    if get(caller, table, name).await?.has_gap {
+        caller.feeds().note_consumer_loss(key_of(caller, &table_name, name).await?).await?;
+    }
     caller.feeds().rewind_consumer(&table_name, name, start).await?;
     get(caller, table, name).await
+}
+
+/// Changes which records a consumer is to get, and forgets its loss if `dismisses_loss`.
+pub async fn update(
+    caller: &Guarded,
+    table: &str,
+    name: &str,
+    patterns: Option<Vec<String>>,
+    dismisses_loss: bool,
+) -> Result<ConsumerDescription, Error> {
+    caller.set_audit_resource(format!("consumer/{name}"));
+    let table_name = tables::parse_name(table)?;
+    authorize_member(caller, &table_name, false)?;
+    let key = key_of(caller, &table_name, name).await?;
+    if let Some(patterns) = patterns {
+        caller.feeds().set_consumer_filters(key.clone(), &patterns).await?;
+    }
+    if dismisses_loss {
+        caller.feeds().dismiss_consumer_loss(key).await?;
+    }
+    get(caller, table, name).await
+}
+
+async fn key_of(caller: &Guarded, table: &TableName, name: &str) -> Result<ConsumerKey, Error> {
+    caller.node().catch_up().await?; // the table may just have been replaced by another one of its name
+    let (_, table) = caller.feeds().consumer(table, name).await?;
+    Ok((table.id, name.to_owned()))
 }
 
 /// Stores what a sink says of itself. Returns the highest count of retries that the sink has reported.
@@ -223,8 +260,16 @@ async fn describe_from_local_catalog(
         created_ms: consumer.created_ms,
         members: members.collect(),
         lag_ms,
-        at_risk: has_gap || is_at_risk(caller.node(), table, lag_ms),
+        at_risk: has_gap || is_at_risk(table, lag_ms),
         has_gap,
+        lost_ms: consumer.lost_ms,
+        backlog_ms: table.backlog_ms(),
+        // A pattern may quote values of items.
+        filters: consumer
+            .filters
+            .clone()
+            .filter(|_| caller.authorize_records(&table.name).is_ok())
+            .unwrap_or_default(),
         // During a copy, it contains keys of items.
         position: caller
             .authorize_records(&table.name)

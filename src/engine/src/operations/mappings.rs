@@ -3,23 +3,28 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use watertable_core::catalog::Trigger;
+use watertable_core::{
+    catalog::{StartingPosition, Trigger},
+    stream::StreamArn,
+};
 
 use super::triggers;
 use crate::{guard::Guarded, node::Error};
 
 pub struct Mapping {
     pub trigger: Trigger,
-    /// The ARN of the first stream that feeds it.
+    /// The ARN of the stream that feeds it.
     pub source: Option<String>,
     pub last_result: String,
+    pub is_table_deleted: bool,
 }
 
 /// Describes a trigger that an operation has returned.
 pub fn describe(caller: &Guarded, trigger: Trigger) -> Mapping {
     let catalog = caller.node().catalog();
     let source = triggers::source(&catalog, &trigger).map(|arn| arn.to_string());
-    Mapping { source, last_result: triggers::last_result(&catalog, &trigger), trigger }
+    let is_table_deleted = catalog.has_lost_table(&trigger);
+    Mapping { source, is_table_deleted, last_result: triggers::last_result(&catalog, &trigger), trigger }
 }
 
 /// The address below which functions are found by name: `--function-endpoint`.
@@ -36,6 +41,16 @@ pub async fn get(caller: &Guarded, id: &str) -> Result<Mapping, Error> {
 pub async fn delete(caller: &Guarded, id: &str) -> Result<Mapping, Error> {
     let mapping = describe(caller, triggers::find(caller, id).await?);
     caller.feeds().delete_trigger(mapping.trigger.id).await.map(|()| mapping)
+}
+
+/// Has a mapping that was [found](triggers::find) go on with a later stream of its table, after the rest of its present one.
+pub async fn continue_with(caller: &Guarded, trigger: &Trigger, stream: &StreamArn) -> Result<(), Error> {
+    caller.feeds().continue_mapping(trigger.id, stream.stream_ms).await
+}
+
+/// Moves a mapping that was [found](triggers::find) back to the oldest record.
+pub async fn rewind(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
+    triggers::rewind(caller, &trigger.id.to_string(), StartingPosition::TrimHorizon).await.map(drop)
 }
 
 /// Sets or, with `None`, removes tags of a trigger that was [found](triggers::find).

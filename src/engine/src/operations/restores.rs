@@ -176,8 +176,9 @@ fn authorize_readers(
     readers.rename_failure_tables(|table| {
         TableName::parse(&format!("{table}{}", service.failure_table_suffix))
     })?;
+    let [_, target] = tables;
     for trigger in &readers.triggers {
-        triggers::authorize_destination(caller, &trigger.settings)?;
+        triggers::authorize_destination(caller, target, &trigger.settings)?;
     }
     tables.into_iter().try_for_each(|table| caller.authorize_records(table))
 }

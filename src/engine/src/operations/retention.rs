@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use tokio::time::timeout;
 use watertable_core::{
-    catalog::{Command, Streams, Table},
+    catalog::{Command, Streams, Table, default_backlog_ms},
     model::{format, limits::ARCHIVE_RETENTION_MS},
 };
 
@@ -24,9 +24,6 @@ const HIDDEN: &str = "(hidden)";
 pub struct RetentionChange {
     /// The retention before, ms.
     pub previous_ms: u64,
-    /// How long the records that exist now are kept for certain, ms. Less than the new retention if that begins to need the
-    /// archive, which gets only later records.
-    pub existing_ms: u64,
     /// If it trims records: when the oldest of them was made, and the time before which all are trimmed; ms since 1970.
     pub trims: Option<(u64, u64)>,
     /// The consumers that have not acknowledged all of these.
@@ -48,41 +45,53 @@ pub(super) fn is_long(caller: &Guarded, retention_ms: u64) -> Result<bool, Error
     Ok(retention_ms > caller.node().local_retention_ms())
 }
 
+/// How long a table is to keep its records, ms.
+#[derive(Clone, Copy)]
+pub struct Retention {
+    pub retention_ms: u64,
+    /// For those that a trigger or a consumer has not read; absent: the default for this retention.
+    pub backlog_ms: Option<u64>,
+}
+
 /// Sets the retention of a table, unless this `is_dry_run`. To shorten it is to discard records, and needs that right. Errors:
 /// `Unknown` if it is set, but not known to hold in all partitions yet.
 pub async fn update(
     caller: &Guarded,
     name: &str,
-    retention_ms: u64,
+    Retention { retention_ms, backlog_ms }: Retention,
     is_dry_run: bool,
 ) -> Result<(Table, RetentionChange), Error> {
     let name = tables::authorize(caller, name)?;
     let needs_archive = is_long(caller, retention_ms)?;
+    if let Some(backlog_ms) = backlog_ms {
+        if !(retention_ms..=ARCHIVE_RETENTION_MS).contains(&backlog_ms) {
+            return Err(invalid(format!(
+                "unread records are kept for at least the retention, and at most 35 days (backlog_ms from {retention_ms} to \
+                 {ARCHIVE_RETENTION_MS}), not {backlog_ms} ms"
+            )));
+        }
+        caller.node().require_format(format::BACKLOGS, "limits for unread records")?;
+    }
     caller.node().require_format(format::GAPS, "changes of the retention")?;
     caller.node().catch_up().await?;
     let table = tables::look_up(caller, &name).await?;
     if needs_archive {
         require_archive(caller, FEATURE)?;
     }
-    let local_ms = caller.node().local_retention_ms();
-    let is_archived = table.archiving.has_long_streams
-        && table
-            .archiving
-            .long_since_ms
-            .is_none_or(|since_ms| since_ms.saturating_add(local_ms) <= caller.now_ms());
-    let shortest_ms = table.retention_of(caller.now_ms().saturating_sub(local_ms), local_ms);
-    let existing_ms = if is_archived { retention_ms } else { retention_ms.min(local_ms) };
+    let is_shortened = retention_ms < table.retention_ms;
+    // A shorter retention also deletes the unread records that are older.
+    let unread_ms =
+        backlog_ms.unwrap_or(if is_shortened { retention_ms } else { default_backlog_ms(retention_ms) });
     let mut change = RetentionChange {
         previous_ms: table.retention_ms,
-        existing_ms,
         trims: None,
         consumers: Vec::new(),
         triggers: Vec::new(),
         is_complete: true,
     };
-    if retention_ms < table.retention_ms || existing_ms < shortest_ms {
+    if is_shortened || unread_ms < table.backlog_ms() {
         caller.authorize_action("watertable:DiscardStream", &name)?;
-        change.find_losses(caller, &table).await?;
+        change.find_losses(caller, &table, retention_ms, unread_ms).await?;
     }
     if is_dry_run {
         return Ok((table, change));
@@ -95,6 +104,7 @@ pub async fn update(
         .command(Command::SetRetention {
             name: name.clone(),
             retention_ms,
+            backlog_ms,
             is_long: needs_archive,
             now_ms: caller.now_ms(),
         })
@@ -108,11 +118,15 @@ pub async fn update(
 }
 
 impl RetentionChange {
-    async fn find_losses(&mut self, caller: &Guarded, table: &Table) -> Result<(), Error> {
-        let retention_ms = self.existing_ms;
-        let kept = Streams::Since(0)
-            .shards(table)
-            .map(|shard| Lag::measure(caller.node(), table, shard, None, None));
+    /// `backlog_ms`: how long the unread records that exist now are kept.
+    async fn find_losses(
+        &mut self,
+        caller: &Guarded,
+        table: &Table,
+        retention_ms: u64,
+        backlog_ms: u64,
+    ) -> Result<(), Error> {
+        let kept = Streams::Since(0).shards(table).map(|shard| Lag::of_horizon(caller.node(), table, shard));
         let name = table.name.as_str();
         let (kept, consumers, triggers) = futures::join!(
             join_all(kept),
@@ -125,21 +139,24 @@ impl RetentionChange {
             consumers.iter().flatten().flat_map(|consumer| &consumer.shards).map(|shard| shard.lag);
         let unread_ms =
             of_triggers.chain(of_consumers).filter(|lag| !lag.has_gap).filter_map(|lag| lag.age_ms).max();
-        let oldest_ms = self.oldest_ms(kept).max(unread_ms.unwrap_or(0));
+        let is_shortened = retention_ms < table.retention_ms;
+        let visible_ms = if is_shortened { self.oldest_ms(kept) } else { 0 };
+        let oldest_ms = visible_ms.max(unread_ms.filter(|age_ms| *age_ms > backlog_ms).unwrap_or(0));
         if oldest_ms <= retention_ms {
             return Ok(());
         }
         let now_ms = caller.now_ms();
-        self.trims = Some((now_ms.saturating_sub(oldest_ms), now_ms.saturating_sub(retention_ms)));
+        let kept_ms = if is_shortened { retention_ms } else { backlog_ms };
+        self.trims = Some((now_ms.saturating_sub(oldest_ms), now_ms.saturating_sub(kept_ms)));
         for consumer in consumers? {
             if self.oldest_ms(consumer.shards.iter().chain(&consumer.later_shards).map(|shard| shard.lag))
-                > retention_ms
+                > backlog_ms
             {
                 self.consumers.push(consumer.name);
             }
         }
         for described in triggers {
-            if self.oldest_ms(described.shards.iter().map(|shard| shard.lag)) > retention_ms {
+            if self.oldest_ms(described.shards.iter().map(|shard| shard.lag)) > backlog_ms {
                 let is_visible = triggers::authorize_source(caller, &described.trigger).is_ok();
                 self.triggers.push(if is_visible {
                     described.trigger.id.to_string()

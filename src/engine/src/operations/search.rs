@@ -80,7 +80,7 @@ impl Selection {
         let filter =
             Filter::parse(&self.filters).map_err(|error| invalid(format!("{error} {}", error.reason)))?;
         if let Some(mistake) = self.filters.iter().find_map(|pattern| mistake_in(pattern)) {
-            return Err(invalid(mistake));
+            return Err(invalid(mistake.to_string()));
         }
         let (schema, view_type) = (&search.table().key_schema, search.stream()?.view_type);
         check_filter(&filter, view_type)?;

@@ -304,6 +304,17 @@ pub async fn update_stream(
     wait_until_active(caller, &name).await
 }
 
+/// Gives a table a new stream with another view type. Each change is in the old stream or in the new one.
+pub async fn replace_stream(caller: &Guarded, name: &str, view_type: StreamViewType) -> Result<Table, Error> {
+    let name = authorize(caller, name)?;
+    caller.node().require_format(format::BACKLOGS, "changes of a stream's view type")?;
+    caller
+        .node()
+        .command(Command::ReplaceStream { name: name.clone(), view_type, now_ms: caller.now_ms() })
+        .await?;
+    wait_until_active(caller, &name).await
+}
+
 /// Changes the options of a table.
 pub async fn update_options(caller: &Guarded, name: &str, change: OptionsChange) -> Result<Table, Error> {
     let name = authorize(caller, name)?;
@@ -447,13 +458,8 @@ pub async fn partitions(
             let stream = StreamArn { table: table.name.clone(), stream_ms };
             let created_ms = shard.rollovers.last().map_or(stream_ms, |rollover| rollover.created_ms);
             let id = ShardId { created_ms, group: partition.group };
-            let oldest = Lag::measure(
-                caller.node(),
-                table,
-                ShardKey { stream_ms, group: partition.group },
-                None,
-                None,
-            );
+            let oldest =
+                Lag::of_horizon(caller.node(), table, ShardKey { stream_ms, group: partition.group });
             let lag = if shard.trimmed { None } else { timeout(OLDEST_TIMEOUT, oldest).await.ok() };
             let lag_ms = lag.and_then(|lag| lag.age_ms);
             let oldest_ms =

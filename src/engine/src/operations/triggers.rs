@@ -6,21 +6,22 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use watertable_core::{
     access::ItemAccess,
-    catalog::{
-        Catalog, NAME_TAG, SettingsChange, ShardKey, StartingPosition, Streams, Table, Trigger, Trouble,
-    },
+    catalog::{Catalog, NAME_TAG, SettingsChange, ShardKey, StartingPosition, Table, Trigger, Trouble},
     delivery::{Destination, Settings, has_hidden_parts, origin_of, shown_address},
     model::{
-        format,
+        TableName, format,
         id::{NodeId, TableId, TriggerId},
     },
-    stream::{SequenceNumber, ShardId, StreamArn},
+    stream::{Cursor, SequenceNumber, ShardId, StreamArn},
     tree::CollectTree,
 };
 
-use super::{consumers::authorize_copy, tables};
+use super::{
+    consumers::{COUNTS_AT_ONCE, authorize_copy},
+    tables,
+};
 use crate::{
-    feeds::{FailedRecord, LOST, Lag, RedriveResult, TriggerDefinition},
+    feeds::{FailedRecord, LOST, Lag, RedrivePage, RedriveResult, TriggerDefinition},
     guard::{Guarded, Verb},
     node::Error,
     telemetry::FunctionCall,
@@ -70,8 +71,16 @@ fn authorize_payloads(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> 
 }
 
 /// Authorizes writing to the table that keeps what a trigger gives up. Its partition key is the trigger's id.
-pub(super) fn authorize_destination(caller: &Guarded, settings: &Settings) -> Result<(), Error> {
+/// The implied table belongs to the source table, so whoever may have a trigger there may use it.
+pub(super) fn authorize_destination(
+    caller: &Guarded,
+    source: &TableName,
+    settings: &Settings,
+) -> Result<(), Error> {
     let Some(Destination::Table(table)) = &settings.on_failure else { return Ok(()) };
+    if *table == Trigger::implied_failure_table(source) {
+        return Ok(());
+    }
     let put = || Some(ItemAccess { leading_keys: vec![String::new()], ..ItemAccess::default() });
     caller.authorize_items(Verb::Put, table, None, &put)
 }
@@ -96,7 +105,7 @@ pub async fn start(caller: &Guarded, new: TriggerDefinition) -> Result<Trigger, 
     if new.start == StartingPosition::Snapshot {
         authorize_copy(caller, &new.table)?;
     }
-    authorize_destination(caller, &new.settings)?;
+    authorize_destination(caller, &new.table, &new.settings)?;
     check_complete(Some(&new.target), &new.settings)?;
     let trigger = caller.feeds().create_trigger(new).await?;
     caller.set_audit_resource(format!("trigger/{}", trigger.id));
@@ -132,7 +141,8 @@ pub async fn change(
     credentials: GivenCredentials,
     enabled: Option<bool>,
 ) -> Result<Trigger, Error> {
-    authorize_destination(caller, &to)?;
+    let stream = source(&caller.node().catalog(), &trigger).ok_or_else(Error::no_table)?;
+    authorize_destination(caller, &stream.table, &to)?;
     // A client may send back the addresses as it was shown them.
     let is_shown = |given: &str, present: &str| has_hidden_parts(given) && given == shown_address(present);
     let target = target.filter(|(given, _)| !is_shown(given, &trigger.target));
@@ -166,6 +176,10 @@ pub struct TriggerDescription {
     /// The stream that feeds it, if it is only this one.
     pub only: Option<StreamArn>,
     pub last_result: String,
+    /// Where its discarded records go; `None`: they are dropped.
+    pub destination: Option<Destination>,
+    /// How long its unread records are kept, ms.
+    pub backlog_ms: u64,
     /// Whether records wait in its table of failures; `None`: that cannot be read.
     pub has_failures: Option<bool>,
     pub shards: Vec<TriggerShardDescription>,
@@ -179,6 +193,8 @@ pub struct TriggerShardDescription {
     pub number: Option<SequenceNumber>,
     pub trouble: Option<Trouble>,
     pub lag: Lag,
+    /// After [`count_records`]: how many are not delivered, and whether that is an estimate.
+    pub lag_records: Option<(u64, bool)>,
     pub is_done: bool,
     /// Whether items are still to be copied.
     pub is_copying: bool,
@@ -209,10 +225,13 @@ fn result_with_gap(trigger: &Trigger) -> String {
     }
 }
 
-/// The first stream that feeds a trigger.
+/// The first stream that feeds a trigger, or the last one of an event source mapping.
 pub(crate) fn source(catalog: &Catalog, trigger: &Trigger) -> Option<StreamArn> {
     let table = catalog.tables.get(&trigger.table)?;
-    Some(StreamArn { table: table.name.clone(), stream_ms: trigger.streams.first_ms() })
+    Some(StreamArn {
+        table: table.name.clone(),
+        stream_ms: trigger.streams.last_ms().unwrap_or(trigger.streams.first_ms()),
+    })
 }
 
 /// Describes a trigger that comes from a current copy of the catalog.
@@ -238,7 +257,6 @@ async fn describe_as_known(caller: &Guarded, trigger: Trigger, is_outdated: bool
     let (trigger, outdated) = caller.feeds().load_progress(trigger).await;
     let catalog = caller.node().catalog();
     let arn = source(&catalog, &trigger);
-    let is_only = trigger.streams == Streams::Only(trigger.streams.first_ms());
     let table = catalog.tables.get(&trigger.table);
     let shards =
         table.into_iter().flat_map(|table| trigger.streams.shards(table).map(move |shard| (table, shard)));
@@ -249,19 +267,22 @@ async fn describe_as_known(caller: &Guarded, trigger: Trigger, is_outdated: bool
     }));
     let shards = shards.await;
     let has_gap = shards.iter().any(|shard| shard.lag.has_gap);
+    let destination = table.and_then(|table| trigger.destination(&table.name));
+    let keeps_failures = matches!(destination, Some(Destination::Table(_)));
     TriggerDescription {
         table_name: arn.as_ref().map(|arn| arn.table.to_string()).unwrap_or_default(),
         is_table_deleted: catalog.has_lost_table(&trigger),
-        only: arn.filter(|_| is_only),
+        only: arn.filter(|_| trigger.is_mapping()),
+        destination,
+        backlog_ms: table.map_or(0, |table| trigger.backlog_ms(table)),
         last_result: if has_gap { result_with_gap(&trigger) } else { last_result(&catalog, &trigger) },
-        has_failures: has_failures(caller, &trigger).await,
+        has_failures: if keeps_failures { has_failures(caller, &trigger).await } else { Some(false) },
         shards,
         trigger,
     }
 }
 
 async fn has_failures(caller: &Guarded, trigger: &Trigger) -> Option<bool> {
-    let Some(Destination::Table(_)) = trigger.settings.on_failure else { return Some(false) };
     let listed = timeout(FAILURES_TIMEOUT, caller.feeds().failures(trigger.id, None, 1)).await;
     listed.ok()?.ok().map(|(failures, _)| !failures.is_empty())
 }
@@ -286,6 +307,7 @@ async fn describe_shard(
         copied_items: progress.copied_items,
         trouble: progress.trouble,
         lag,
+        lag_records: None,
         is_done: progress.is_done,
     }
 }
@@ -354,6 +376,23 @@ pub async fn get(caller: &Guarded, text: &str) -> Result<TriggerDescription, Err
     Ok(describe(caller, trigger).await)
 }
 
+/// Adds the lags in records. They include the records that the filters leave out.
+pub async fn count_records(caller: &Guarded, described: &mut TriggerDescription) {
+    let Some(stream) = source(&caller.node().catalog(), &described.trigger) else { return };
+    let due = described.trigger.due;
+    let count = async |shard: &mut TriggerShardDescription| {
+        let stream = StreamArn { stream_ms: shard.id.created_ms, ..stream.clone() };
+        let cursor = shard.number.filter(|_| !shard.lag.has_gap).map(Cursor::at);
+        shard.lag_records = match shard.lag.age_ms {
+            Some(1..) => Lag::count(caller.node(), &stream, shard.id.into(), cursor, due).await,
+            age_ms => age_ms.map(|_| (0, false)),
+        };
+    };
+    for some in described.shards.chunks_mut(COUNTS_AT_ONCE) {
+        join_all(some.iter_mut().map(&count)).await;
+    }
+}
+
 /// The triggers of a table, in the order of their creation; of all tables if `table` is empty.
 pub async fn list(caller: &Guarded, table: &str) -> Result<Vec<TriggerDescription>, Error> {
     let table = if table.is_empty() { None } else { Some(tables::parse_name(table)?) };
@@ -395,8 +434,19 @@ pub async fn rewind(
     if start == StartingPosition::Snapshot {
         authorize_items(caller, &trigger)?;
     }
-    let trigger = caller.feeds().rewind_trigger(trigger.id, start).await?;
+    let id = trigger.id;
+    // The rewind ends a gap, but the loss is to stay visible.
+    if describe(caller, trigger).await.shards.iter().any(|shard| shard.lag.has_gap) {
+        caller.feeds().note_trigger_loss(id).await?;
+    }
+    let trigger = caller.feeds().rewind_trigger(id, start).await?;
     Ok(describe(caller, trigger).await)
+}
+
+/// Forgets that a trigger has lost or dropped records.
+pub async fn dismiss_loss(caller: &Guarded, text: &str) -> Result<TriggerDescription, Error> {
+    caller.feeds().dismiss_trigger_loss(find(caller, text).await?.id).await?;
+    get(caller, text).await
 }
 
 fn page_size(limit: u32) -> Result<usize, Error> {
@@ -421,15 +471,33 @@ pub async fn failures(
     Ok((records, has_more))
 }
 
+/// Errors: `Invalid` if too many records are named at once, or an id is empty.
+fn check_selection(ids: &[String]) -> Result<(), Error> {
+    if ids.len() > FAILURES_MAX as usize || ids.iter().any(String::is_empty) {
+        return Err(Error::Invalid(format!("failure_ids has at most {FAILURES_MAX} ids, and no empty one")));
+    }
+    Ok(())
+}
+
+/// Delivers a page of failed records again: of those with these ids, or of all.
 pub async fn redrive(
     caller: &Guarded,
     text: &str,
+    ids: Vec<String>,
     limit: u32,
-    after: Option<&str>,
+    after: Option<String>,
 ) -> Result<RedriveResult, Error> {
     let trigger = find(caller, text).await?;
     authorize_payloads(caller, &trigger)?;
-    caller.feeds().redrive_trigger(trigger.id, after, page_size(limit)?).await
+    check_selection(&ids)?;
+    caller.feeds().redrive_trigger(trigger.id, RedrivePage { ids, after, limit: page_size(limit)? }).await
+}
+
+/// Deletes failed records without delivering them.
+pub async fn dismiss_failures(caller: &Guarded, text: &str, ids: Vec<String>) -> Result<(), Error> {
+    let trigger = find(caller, text).await?;
+    check_selection(&ids)?;
+    caller.feeds().dismiss_failures(trigger.id, ids).await
 }
 
 pub async fn test(caller: &Guarded, text: &str) -> Result<Option<String>, Error> {

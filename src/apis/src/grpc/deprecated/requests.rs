@@ -42,7 +42,7 @@ conversions! {
         count_records: false,
     }
     ListTriggersRequest from request: OfAnyTable => { table_name: request.table_name.unwrap_or_default() }
-    GetTriggerRequest from request: OfTrigger => { trigger_id: request.trigger_id }
+    GetTriggerRequest from request: OfTrigger => { trigger_id: request.trigger_id, count_records: false }
     DeleteTriggerRequest from request: OfTrigger => { trigger_id: request.trigger_id }
     TestTriggerRequest from request: OfTrigger => { trigger_id: request.trigger_id }
     CreateTriggerRequest from request: Create => {
@@ -71,6 +71,7 @@ conversions! {
         exclusive_start_failure_id: request.exclusive_start_failure_id,
     }
     RedriveTriggerRequest from request: OfFailures => {
+        failure_ids: Vec::new(),
         trigger_id: request.trigger_id,
         limit: request.limit.unwrap_or(0),
         exclusive_start_failure_id: request.exclusive_start_failure_id,

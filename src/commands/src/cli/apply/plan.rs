@@ -60,14 +60,27 @@ enum Action<'a> {
     /// With its tags, and where it starts.
     Create(&'a Trigger, Value, Value),
     Update(&'a Trigger, Value, Mapping),
+    Replace(&'a Trigger, Value, Succession),
     RecordTrigger(Value, Mapping),
     Delete(Mapping),
+}
+
+/// How a trigger that exists becomes another one of the template.
+struct Succession {
+    mapping: Mapping,
+    /// Whether it goes back to the oldest record.
+    rewinds: bool,
 }
 
 impl Step<'_> {
     /// Whether it only records whose something is. Such a step is not shown, and may be refused.
     pub(super) fn is_record(&self) -> bool {
         matches!(self.action, Action::RecordTable(..) | Action::RecordTrigger(..))
+    }
+
+    /// The id of the trigger that it deletes, if it does.
+    pub(super) fn deleted_trigger(&self) -> Option<&str> {
+        if let Action::Delete(mapping) = &self.action { Some(mapping.uuid()) } else { None }
     }
 
     pub(super) async fn execute(&self, cluster: &Cluster) -> Result<(), sdk::Fault> {
@@ -99,6 +112,18 @@ impl Step<'_> {
                 cluster.lambda("PUT", &mapping.path, Some(&request(trigger))).await?;
                 cluster.lambda("POST", &mapping.tags_path, Some(&json!({ "Tags": tags }))).await?;
             }
+            Action::Replace(trigger, tags, Succession { mapping, rewinds }) => {
+                let mut request = request(trigger);
+                let stream: Value = cluster.active(&trigger.table, false).await?.latest_stream_arn.into();
+                if stream != mapping.stream {
+                    request["WatertableNextStreamArn"] = stream;
+                }
+                if *rewinds {
+                    request["WatertableRewind"] = true.into();
+                }
+                cluster.lambda("PUT", &mapping.path, Some(&request)).await?;
+                cluster.lambda("POST", &mapping.tags_path, Some(&json!({ "Tags": tags }))).await?;
+            }
             Action::Delete(mapping) => drop(cluster.lambda("DELETE", &mapping.path, None).await?),
         }
         Ok(())
@@ -115,7 +140,9 @@ impl Step<'_> {
                     operation.replace("TimeToLive", "TimeToLiveSpecification")
                 )),
             ),
-            Action::Create(trigger, ..) | Action::Update(trigger, ..) => (&trigger.id, trigger.line),
+            Action::Create(trigger, ..) | Action::Update(trigger, ..) | Action::Replace(trigger, ..) => {
+                (&trigger.id, trigger.line)
+            }
             Action::Delete(_)
             | Action::TagTable(..)
             | Action::RecordTable(..)

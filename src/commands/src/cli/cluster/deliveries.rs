@@ -7,9 +7,8 @@ use watertable_core::model::TableName;
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
 use super::sinks::{self, Sink};
+use crate::cli::time;
 
-/// How long a trigger's loss of records is mentioned.
-const LOSS_SHOWN_MS: u64 = 24 * 3600 * 1000;
 /// How many triggers are asked for their dead letters, or their tables, at once.
 const AT_ONCE: usize = 16;
 /// A state, and its advice.
@@ -25,9 +24,11 @@ pub(super) struct Deliveries {
 }
 
 pub(super) async fn check(client: &Client, now_ms: u64) -> Deliveries {
-    let (triggers, consumers) = tokio::join!(of_triggers(client, now_ms), sinks::list_consumers(client));
+    let (triggers, consumers) = tokio::join!(of_triggers(client), sinks::list_consumers(client));
     let sinks = sinks::among(consumers.as_deref().unwrap_or_default(), now_ms);
-    let consumers = consumers.map(|consumers| consumers.iter().filter_map(of_consumer).collect());
+    let consumers = consumers.map(|consumers| {
+        consumers.iter().flat_map(|it| [consumer_loss(it), of_consumer(it)]).flatten().collect()
+    });
     let or_unchecked =
         |what, found: Result<_, Error>| found.unwrap_or_else(|error| vec![unchecked(what, &error)]);
     let findings =
@@ -45,19 +46,19 @@ fn unchecked(what: &str, error: &Error) -> Finding {
     }
 }
 
-async fn of_triggers(client: &Client, now_ms: u64) -> Result<Vec<Finding>, Error> {
+async fn of_triggers(client: &Client) -> Result<Vec<Finding>, Error> {
     let triggers = client.list_triggers(None).await?;
     let dead_letters = stream::iter(&triggers).map(|trigger| dead_letters(client, trigger)).buffered(AT_ONCE);
     let dead_letters: Vec<_> = dead_letters.collect().await;
     let states = stream::iter(&triggers).map(|trigger| async move {
-        match of_trigger(trigger, now_ms) {
+        match of_trigger(trigger) {
             None if !trigger.table_deleted => of_its_stream(client, trigger).await,
             found => found,
         }
     });
     let states: Vec<_> = states.buffered(AT_ONCE).collect().await;
     let orphans = triggers.iter().map(|trigger| orphaned(trigger, &triggers));
-    Ok(orphans.chain(states).chain(dead_letters).flatten().collect())
+    Ok(orphans.chain(states).chain(triggers.iter().map(trigger_loss)).chain(dead_letters).flatten().collect())
 }
 
 /// A trigger whose table is deleted.
@@ -107,11 +108,10 @@ async fn of_its_stream(client: &Client, trigger: &Trigger) -> Option<Finding> {
 
 /// A trigger that does not fail can still miss changes: if it is paused or slow, or if there is no stream.
 fn risk(trigger: &Trigger, retention_ms: u64, has_stream: bool) -> Option<Finding> {
-    let is_behind = trigger.shards.iter().any(|shard| shard.lag_millis > Some(retention_ms / 2));
-    let (state, advice) = match (is_behind, trigger.enabled && !has_stream) {
-        (true, _) => {
-            ("is at risk: it is behind by more than half the retention", "Resume it, or speed it up.")
-        }
+    let lag_ms = trigger.shards.iter().filter_map(|shard| shard.lag_millis).max().unwrap_or(0);
+    let at_risk = at_risk(lag_ms, trigger.backlog_millis);
+    let (state, advice) = match (lag_ms > retention_ms / 2, trigger.enabled && !has_stream) {
+        (true, _) => (&*at_risk, "Resume it, or speed it up."),
         (false, true) => ("gets no changes: the stream is off", "Turn the stream on, or delete the trigger."),
         _ if trigger.shards.iter().any(|shard| !shard.done && shard.lag_millis.is_none()) => UNKNOWN_LAG,
         _ => return None,
@@ -122,30 +122,50 @@ fn risk(trigger: &Trigger, retention_ms: u64, has_stream: bool) -> Option<Findin
     ))
 }
 
-fn of_trigger(trigger: &Trigger, now_ms: u64) -> Option<Finding> {
+/// The state of a reader that is far behind. `backlog_ms`: how long its unread records are kept.
+fn at_risk(lag_ms: u64, backlog_ms: u64) -> String {
+    let (lag, kept) = (time::short_duration(lag_ms), time::format_ms(backlog_ms));
+    format!("is at risk: it is {lag} behind, and its unread records are kept for {kept}")
+}
+
+fn of_trigger(trigger: &Trigger) -> Option<Finding> {
     let (name, shards) = (name_of(trigger), || trigger.shards.iter());
-    let has_lost =
-        shards().any(|it| it.gap) || trigger.lost_millis.is_some_and(|at| now_ms < at + LOSS_SHOWN_MS);
     let has_failed = trigger.enabled && shards().any(|shard| shard.last_error.is_some());
     let has_work = shards().any(|shard| !shard.done) || !trigger.table_deleted;
-    let problem = trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| has_failed && has_work);
-    let state =
-        if let Some(problem) = problem.filter(|_| shards().any(|it| !it.done && it.lag_millis != Some(0))) {
-            format!("is blocked: {problem}")
-        } else if has_lost {
-            "has lost records: they were trimmed.".to_owned()
-        } else if destination(trigger).is_empty() {
-            format!("has given up records, and keeps them nowhere: {}", problem?)
-        } else if destination(trigger).starts_with("table:") {
-            return None; // `dead_letters` tells of them, until they are redriven
-        } else {
-            format!("has given up its last records, and has sent them to its destination: {}", problem?)
-        };
-    let advice = problem.map(|_| format!("See `watertable trigger logs {name}`.")).unwrap_or_default();
+    let problem = trigger.last_result.strip_prefix("PROBLEM: ").filter(|_| has_failed && has_work)?;
+    let mut advice = format!("See `watertable trigger logs {name}`.");
+    let state = if shards().any(|it| !it.done && it.lag_millis != Some(0)) {
+        advice += &format!(" Its unread records are kept for {}.", time::format_ms(trigger.backlog_millis));
+        format!("is blocked: {problem}")
+    } else if destination(trigger).starts_with("http") {
+        format!("has given up its last records, and has sent them to its destination: {problem}")
+    } else {
+        return None; // `dead_letters` and `trigger_loss` tell of discarded records
+    };
     Some(warning(format!("Trigger {name} of table {} {state}", trigger.table_name), advice))
 }
 
-/// Where given-up records go; empty: nowhere.
+/// A loss stays in the status until the user dismisses it, however well the trigger works by then.
+fn trigger_loss(trigger: &Trigger) -> Option<Finding> {
+    let is_trimmed = trigger.lost_millis.is_some() || trigger.shards.iter().any(|shard| shard.gap);
+    let trimmed = is_trimmed.then(|| "has lost records: they were trimmed".to_owned());
+    let dropped = trigger.dropped_millis.map(|last_ms| {
+        let (count, last) = (trigger.dropped_records, time::format_rfc3339(last_ms));
+        format!("has given up records, and keeps them nowhere: {count}, the last at {last}")
+    });
+    let losses: Vec<String> = trimmed.into_iter().chain(dropped).collect();
+    let name = name_of(trigger);
+    (!losses.is_empty()).then(|| {
+        warning(
+            format!("Trigger {name} of table {} {}.", trigger.table_name, losses.join("; and it ")),
+            format!(
+                "`watertable trigger rewind {name} --to snapshot` sends it all items again. `watertable trigger dismiss {name}` ends this warning."
+            ),
+        )
+    })
+}
+
+/// Where discarded records go; empty or "none": nowhere.
 fn destination(trigger: &Trigger) -> &str {
     trigger.settings.as_ref().map_or("", |settings| settings.on_failure())
 }
@@ -157,7 +177,7 @@ async fn dead_letters(client: &Client, trigger: &Trigger) -> Option<Finding> {
         Ok((failures, _)) => (!failures.is_empty()).then(|| {
             warning(
                 format!("Trigger {name} of table {table} has given up records, which wait in its table of failures."),
-                format!("`watertable trigger failures {name}` lists them, and `trigger redrive` delivers them again."),
+                format!("`watertable trigger failures {name}` lists them, `trigger redrive` delivers them again, and `trigger dismiss --record` deletes one."),
             )
         }),
         Err(error) => Some(unchecked(&format!("The failures of trigger {name}"), &error)),
@@ -168,13 +188,28 @@ fn name_of(trigger: &Trigger) -> &str {
     if trigger.name.is_empty() { &trigger.trigger_id } else { &trigger.name }
 }
 
+fn consumer_loss(consumer: &Consumer) -> Option<Finding> {
+    let Consumer { name, table_name: table, .. } = consumer;
+    let first = if consumer.gap {
+        "Start its members, or delete it if it is no longer needed. After that, "
+    } else {
+        ""
+    };
+    (consumer.gap || consumer.lost_millis.is_some()).then(|| {
+        warning(
+            format!("Consumer {name} of table {table} has lost records: they were trimmed."),
+            format!("{first}`watertable consumer dismiss {table} {name}` ends this warning."),
+        )
+    })
+}
+
 fn of_consumer(consumer: &Consumer) -> Option<Finding> {
     let mut shards = consumer.shards.iter().chain(&consumer.later_shards);
-    let catch_up = "Start its members, or delete it if it is no longer needed.";
+    let at_risk = at_risk(consumer.lag_millis, consumer.backlog_millis);
     let (state, advice) = if consumer.gap {
-        ("has lost records: they were trimmed", catch_up)
+        return None;
     } else if consumer.at_risk {
-        ("is at risk: it is behind by more than half the retention", catch_up)
+        (&*at_risk, "Start its members, or delete it if it is no longer needed.")
     } else {
         shards.find(|shard| shard.lag_millis.is_none())?;
         UNKNOWN_LAG
@@ -204,16 +239,24 @@ mod tests {
                 ..TriggerShard::default()
             }];
             let (name, table_name, last_result) = ("mailer".into(), "orders".into(), last_result.into());
-            of_trigger(&Trigger { name, table_name, enabled, last_result, shards, ..Trigger::default() }, 0)
+            of_trigger(&Trigger { name, table_name, enabled, last_result, shards, ..Trigger::default() })
                 .map(|it| it.text)
         };
         let blocked = Some("Trigger mailer of table orders is blocked: refused".to_owned());
         assert_eq!(text(true, "PROBLEM: refused", Some(900)), blocked);
         assert_eq!(text(true, "PROBLEM: refused", None), blocked);
-        let given_up = "Trigger mailer of table orders has given up records, and keeps them nowhere: refused";
-        assert_eq!(text(true, "PROBLEM: refused", Some(0)).as_deref(), Some(given_up));
         assert_eq!(text(false, "PROBLEM: refused", Some(900)), None, "it is paused");
         assert_eq!(text(true, "OK", Some(900)), None);
+    }
+
+    #[test]
+    fn a_loss_is_shown_however_old_it_is_and_however_well_the_trigger_works() {
+        let working = Trigger { enabled: true, last_result: "OK".into(), ..Trigger::default() };
+        assert_eq!(trigger_loss(&working), None);
+        let lost = trigger_loss(&Trigger { lost_millis: Some(1), ..working.clone() });
+        assert!(lost.is_some_and(|it| it.text.contains("has lost records")));
+        let dropped = trigger_loss(&Trigger { dropped_millis: Some(1), dropped_records: 7, ..working });
+        assert!(dropped.is_some_and(|it| it.text.contains("keeps them nowhere: 7")));
     }
 
     #[test]

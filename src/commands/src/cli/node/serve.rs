@@ -652,7 +652,7 @@ async fn apply(config: &Config, global: Global, template: &Template) -> Result<(
         Event::Step(step) => tracing::info!(step, "applying the template"),
         Event::Warning(warning) => tracing::warn!("{warning}"),
     };
-    template.apply(&global, false, tell).await?;
+    template.apply(&global, crate::cli::apply::Mode::Unattended, tell).await?;
     for (id, table) in template.tables().filter(|_| config.encryption_key.is_none()) {
         tracing::info!(id, table, "a table of the template");
     }

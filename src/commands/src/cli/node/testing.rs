@@ -66,7 +66,7 @@ async fn reset(client: &Client, global: &Global, template: Option<&Template>) ->
         client.discard_stream(&stream.arn).await?;
     }
     if let Some(template) = template {
-        template.apply(global, false, |_| {}).await?;
+        template.apply(global, crate::cli::apply::Mode::Unattended, |_| {}).await?;
     }
     Ok(())
 }

@@ -93,7 +93,7 @@ impl Beginning {
 
     fn streams_like(&self, former: Streams) -> Streams {
         match former {
-            Streams::Only(_) => Streams::Only(self.stream_ms),
+            Streams::Only(_) | Streams::Between(..) => Streams::Only(self.stream_ms),
             Streams::Since(_) => Streams::Since(self.stream_ms),
         }
     }

@@ -57,6 +57,7 @@ fn former_trigger() -> Trigger {
         shards: BTreeMap::new(),
         tags: [(NAME_TAG.to_owned(), "verify".to_owned())].into(),
         lost_ms: None,
+        dropped: None,
         due: None,
         former_ids: Vec::new(),
     }
@@ -75,6 +76,8 @@ fn restore(catalog: &mut Catalog, resumption: Resumption) -> ServiceRestore {
         due: None,
         sink: None,
         sink_retry_count: None,
+        lost_ms: None,
+        filters: None,
     };
     let readers = RestoredReaders {
         triggers: vec![(former_trigger(), resumption)],

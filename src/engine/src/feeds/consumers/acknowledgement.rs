@@ -88,7 +88,7 @@ impl Feeds {
         shard: ShardKey,
         assigned: &ConsumerShard,
     ) -> Result<ShardPosition, Error> {
-        let (found, position) = self.find_position(key, shard, assigned).await?;
+        let (found, position) = self.node.find_position(key, shard, assigned).await?;
         let epoch = assigned.epoch;
         match &found {
             Some(stored) if stored.epoch == epoch => return Ok(position),

@@ -32,7 +32,7 @@ use super::{
     acknowledgement::Acknowledgement,
     demand::{Delivery, Demand},
     idle,
-    owned::{OutgoingBatch, OwnedShard, ReadResponse},
+    owned::{OutgoingBatch, OwnedShard, ReadRequest, ReadResponse},
     position::TablePosition,
     replacement::Succession,
     resolved::{ResolvedTime, ResolvedTimes},
@@ -369,7 +369,7 @@ impl Member {
                 let lookups = wanted.iter().map(async |(shard, assigned)| {
                     let position = match claims && assigned.owner == Some(id) {
                         true => feeds.claim(&key, *shard, assigned).await,
-                        false => feeds.find_position(&key, *shard, assigned).await.map(|(_, it)| it),
+                        false => feeds.node.find_position(&key, *shard, assigned).await.map(|(_, it)| it),
                     };
                     if position.is_err() {
                         tokio::time::sleep(RETRY_DELAY).await;
@@ -415,7 +415,7 @@ impl Member {
                     &assigned,
                     self.options.delivery,
                 );
-                owned.reader.show_ticket(consumer.due);
+                owned.reader.register(consumer.due);
                 if self.resolved.is_some() {
                     owned.reader.wake_at_any_entry();
                 }
@@ -465,7 +465,7 @@ impl Member {
         for (shard, owned) in &mut self.owned {
             if let Some(request) = owned.next_read(records_max) {
                 let (shard, epoch) = (*shard, owned.epoch);
-                let read = request.send(self.feeds.node.clone(), shard);
+                let read = read_noting_loss(self.feeds.clone(), self.key.clone(), request, shard);
                 self.reads.push(read.map(move |value| InEpoch { shard, epoch, value }).boxed());
             }
         }
@@ -560,7 +560,7 @@ impl Member {
             shard_ends: owned.sent.is_done(),
             has_gap,
             was_recovered,
-            at_risk: !is_copy && is_at_risk(&self.feeds.node, table, oldest_ms),
+            at_risk: !is_copy && is_at_risk(table, oldest_ms),
             position: None,
             acknowledgement: None,
             attempt,
@@ -705,4 +705,24 @@ impl Member {
             self.feeds.state.progress.report(reader, report);
         }
     }
+}
+
+/// Reads a shard. A gap is reported to the member only after the catalog has noted the loss, so the loss stays visible once the
+/// consumer has moved on.
+async fn read_noting_loss(
+    feeds: Feeds,
+    key: ConsumerKey,
+    request: ReadRequest,
+    shard: ShardKey,
+) -> ReadResponse {
+    let response = request.send(feeds.node.clone(), shard).await;
+    if matches!(response, ReadResponse::Changes(Err(Error::Trimmed)))
+        && let Err(error) = feeds.note_consumer_loss(key).await
+    {
+        tokio::time::sleep(RETRY_DELAY).await;
+        return ReadResponse::Changes(Err(Error::unavailable(format!(
+            "could not note a loss of records: {error}"
+        ))));
+    }
+    response
 }

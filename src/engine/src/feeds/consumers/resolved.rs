@@ -113,14 +113,14 @@ async fn look_up(
 ) -> BTreeMap<ShardKey, Cursor> {
     tokio::time::sleep(LOOKUP_INTERVAL).await;
     let lookups = shards.iter().map(async |(shard, assigned)| {
-        let Ok((_, position @ ShardPosition::At(_))) = feeds.find_position(&key, *shard, assigned).await
+        let Ok((_, position @ ShardPosition::At(_))) = feeds.node.find_position(&key, *shard, assigned).await
         else {
             return None;
         };
         // A checkpoint does not move past entries without changes.
         let source = RoutedShard { node: feeds.node.clone(), shard: *shard };
         let mut reader = LogReader::new(position);
-        reader.show_ticket(feeds.node.catalog().consumers.get(&key)?.due);
+        reader.register(feeds.node.catalog().consumers.get(&key)?.due);
         let page = reader.request(1, false)?.send(&source).await.ok()?;
         let first =
             page.records.first().map(|change| Cursor { index: change.index, ordinal: change.ordinal });

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use watertable_core::{
+    catalog::{Command, TriggerCommand},
     delivery::{Batch, CallFailure, DiscardReason, DiscardReport, shown_address},
-    model::id::TriggerId,
+    model::{format, id::TriggerId},
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::function::Caller;
-use crate::node::Node;
+use crate::node::{Error, Node};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -47,10 +49,31 @@ impl Discard {
             tracing::warn!(error, trigger = %caller.id, "could not send failed records to the destination; retrying");
             return Err(error);
         }
+        if caller.destination.is_none() {
+            self.note_drop(node, caller)
+                .await
+                .map_err(|error| format!("their loss could not be noted: {error}"))?;
+        }
         node.metrics().record_discarded(count);
         let condition = self.condition.name();
         tracing::warn!(trigger = %caller.id, records = count, condition, "gave up delivering records");
         Ok(())
+    }
+
+    /// Has the catalog count records that are kept nowhere, before the delivery moves on.
+    async fn note_drop(&self, node: &Node, caller: &Caller) -> Result<(), Error> {
+        let Some(last) = self.batch.records.last().filter(|_| node.catalog().format >= format::BACKLOGS)
+        else {
+            return Ok(());
+        };
+        let identity = format!("{} {} {} {:?}", caller.shard, caller.rewinds, last.number, last.unique_id);
+        let dropped = TriggerCommand::Dropped {
+            id: caller.id,
+            batch: xxh3_64(identity.as_bytes()),
+            records: self.batch.records.len() as u64,
+            now_ms: node.now_ms(),
+        };
+        node.command(Command::Trigger(dropped)).await.map(drop)
     }
 }
 

@@ -3,17 +3,21 @@
 //! A failure table is an ordinary table with a fixed key: `TriggerId` (S), and `FailureId` (S), which sorts by when the
 //! record was written. A record given up a second time, after a failover, overwrites the same items.
 //!
+//! The table that a limit implies (`Trigger::destination`) is created when its first record is discarded.
+//!
 //! A trigger that is deleted and made again has a new id. It [inherits](owners) the records of the former one.
 
-use std::ops::Bound;
+use std::{ops::Bound, time::Duration};
 
 use watertable_core::{
-    catalog::{Catalog, Table, Trigger},
+    catalog::{Catalog, Command, Options, Table, TableStatus, Trigger, TriggerCommand},
     delivery::{DiscardReport, shown_address},
     expression::ast::{KeyCondition, SortCondition},
     model::{
         AttributeName, AttributeValue, HashRange, Item, KeyAttribute, KeySchema, KeyType, Number, TableName,
-        Writer, codec, id::TriggerId, limits::PAGE_BYTES_MAX,
+        Writer, codec, format,
+        id::TriggerId,
+        limits::{PAGE_BYTES_MAX, RETENTION_MS},
     },
     partition::{KeyRange, PageLimits, Select, Write, WriteAction, query_range, stored_key, table_range},
     stream::{SequenceNumber, label_of},
@@ -36,6 +40,55 @@ const PART_BYTES: usize = 300 * 1024;
 const WRITES_MAX: usize = 256;
 /// Among how many triggers with records in one failure table a trigger looks for its predecessors.
 const OWNERS_MAX: usize = 1000;
+/// A list ends once its records have more bytes than this.
+const LIST_BYTES_MAX: usize = 8 << 20;
+/// How long a discard waits for a new failure table to become active.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates the failure table `name` if it is the implied one of the table `source`, and is missing. It then becomes the trigger's
+/// setting, so that backups and later changes of the trigger know of it.
+pub(crate) async fn create_if_implied(
+    node: &Node,
+    source: &TableName,
+    name: &TableName,
+    id: TriggerId,
+) -> Result<(), Error> {
+    if *name != Trigger::implied_failure_table(source) {
+        return Ok(());
+    }
+    let catalog = node.catalog();
+    if catalog.table(name).is_none() {
+        let attribute = |name| KeyAttribute { name: attribute_name(name), kind: KeyType::S };
+        // The table has whole records, so a key that the source's policy keeps out must not read them here.
+        let policy = catalog.table(source).and_then(|table| table.options.policies.get(&None));
+        let policies =
+            policy.map(|policy| (None, policy.for_other_table(source, name))).into_iter().collect();
+        let create = Command::CreateTable {
+            name: name.clone(),
+            key_schema: KeySchema { partition: attribute(PARTITION_KEY), sort: Some(attribute(SORT_KEY)) },
+            partitions: 1,
+            stream: None,
+            retention_ms: RETENTION_MS,
+            options: Options { on_demand_ms: Some(node.now_ms()), policies, ..Options::default() },
+            now_ms: node.now_ms(),
+        };
+        match node.command(create).await {
+            // Another shard was first.
+            Ok(_) | Err(Error::InUse(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let is_active =
+        |catalog: &Catalog| catalog.table(name).is_some_and(|it| catalog.status(it) == TableStatus::Active);
+    node.wait_for_catalog(CREATION_TIMEOUT, |catalog| is_active(catalog)).await;
+    let catalog = node.catalog();
+    check(&catalog, name)?;
+    let is_adopted = catalog.triggers.get(&id).is_none_or(|trigger| trigger.settings.on_failure.is_some());
+    if !is_adopted && catalog.format >= format::BACKLOGS {
+        node.command(Command::Trigger(TriggerCommand::AdoptFailureTable { id })).await?;
+    }
+    Ok(())
+}
 
 /// Checks that a table exists and has the key of a failure table.
 pub(crate) fn check(catalog: &Catalog, name: &TableName) -> Result<(), Error> {
@@ -221,16 +274,59 @@ pub(crate) async fn list(
     let (catalog, table) = node.table(name).await.map_err(|error| explained(node, name, error))?;
     let table = &catalog.tables[&table];
     check(&catalog, name)?;
+    // "$" sorts after "#", so this also skips the further items of a longer record.
+    let sort = after.map(|after| SortCondition::Greater(AttributeValue::S(format!("{after}$"))));
     let mut records = Vec::new();
-    let mut has_more = false;
+    // An owner that has more records may have some before those of the other owners.
+    let mut last_id: Option<String> = None;
     for owner in owners(node, &catalog, table, trigger).await? {
-        let (found, more) = list_of(node, table, &owner, after, limit).await?;
+        let (found, has_more) = list_of(node, table, &owner, sort.clone(), limit).await?;
+        let own_last_id = found.last().filter(|_| has_more).map(|last| last.failure_id.clone());
+        last_id = last_id.into_iter().chain(own_last_id).min();
         records.extend(found);
+        records.retain(|failed| last_id.as_ref().is_none_or(|last_id| failed.failure_id <= *last_id));
         records.sort_by(|one, other| one.failure_id.cmp(&other.failure_id));
-        has_more |= more || records.len() > limit;
-        records.truncate(limit);
+        if records.len() > limit {
+            records.truncate(limit);
+            last_id = records.last().map(|last| last.failure_id.clone());
+        }
     }
-    Ok((records, has_more))
+    Ok((records, last_id.is_some()))
+}
+
+/// Like [`list`], for the records with these sorted ids. Errors: `NotFound` if the trigger has no record with one of them.
+pub(crate) async fn find(
+    node: &Node,
+    name: &TableName,
+    trigger: &Trigger,
+    ids: &[String],
+) -> Result<(Vec<FailedRecord>, bool), Error> {
+    let (catalog, table) = node.table(name).await.map_err(|error| explained(node, name, error))?;
+    let table = &catalog.tables[&table];
+    check(&catalog, name)?;
+    let owners = owners(node, &catalog, table, trigger).await?;
+    let mut records = Vec::new();
+    for id in ids {
+        if bytes_of(&records) > LIST_BYTES_MAX {
+            return Ok((records, true));
+        }
+        let count_before = records.len();
+        for owner in &owners {
+            let sort = SortCondition::BeginsWith(AttributeValue::S(id.clone()));
+            let (found, _) = list_of(node, table, owner, Some(sort), 1).await?;
+            records.extend(found.into_iter().filter(|failed| failed.failure_id == *id));
+        }
+        if records.len() == count_before {
+            return Err(Error::NotFound(format!(
+                "Requested resource not found: the trigger has no failed record {id}"
+            )));
+        }
+    }
+    Ok((records, false))
+}
+
+fn bytes_of(records: &[FailedRecord]) -> usize {
+    records.iter().map(|failed| failed.record.len()).sum()
 }
 
 /// The partition keys of a trigger's records: its own id, and the ids of the triggers that it continues. Such a trigger is
@@ -304,11 +400,9 @@ async fn list_of(
     node: &Node,
     table: &Table,
     owner: &str,
-    after: Option<&str>,
+    sort: Option<SortCondition>,
     limit: usize,
 ) -> Result<(Vec<FailedRecord>, bool), Error> {
-    // "$" sorts after "#", so this also skips the further items of a longer record.
-    let sort = after.map(|after| SortCondition::Greater(AttributeValue::S(format!("{after}$"))));
     let condition = KeyCondition { partition: AttributeValue::S(owner.to_owned()), sort };
     let mut range = query_range(table.id, &table.key_schema, &condition)?;
     let mut records: Vec<FailedRecord> = Vec::new();
@@ -322,6 +416,10 @@ async fn list_of(
             }
         }
         let Some(last) = page.last_key.filter(|_| records.len() <= limit) else { break };
+        if records.len() > 1 && bytes_of(&records) > LIST_BYTES_MAX {
+            records.pop(); // it may lack some of its parts
+            return Ok((records, true));
+        }
         let (start, _) = &mut range;
         *start = Bound::Excluded(last);
     }
@@ -330,7 +428,7 @@ async fn list_of(
     Ok((records, more))
 }
 
-/// Deletes stored records that have been delivered after all.
+/// Deletes stored records.
 pub(crate) async fn delete(node: &Node, name: &TableName, failed: &[FailedRecord]) -> Result<(), Error> {
     let (catalog, table) = node.table(name).await?;
     let table = &catalog.tables[&table];
@@ -372,8 +470,11 @@ fn items(id: TriggerId, trigger_name: Option<&str>, given_up: &DiscardReport<'_>
 }
 
 fn item(pairs: Vec<(&str, AttributeValue)>) -> Item {
-    let name = |name| AttributeName::parse(name).expect("these names are names");
-    pairs.into_iter().map(|(key, value)| (name(key), value)).collect()
+    pairs.into_iter().map(|(key, value)| (attribute_name(key), value)).collect()
+}
+
+fn attribute_name(name: &str) -> AttributeName {
+    AttributeName::parse(name).expect("these names are names")
 }
 
 /// Splits text into parts of at most `PART_BYTES`, but at least one.

@@ -16,7 +16,8 @@ use watertable_core::{
     catalog::{Table, Trigger},
     delivery::{
         Batch, CallFailure, CallLimit, Destination, DiscardReport, FailureCause, FunctionResponse,
-        InvokeProtocol, OUTAGE_MS_DEFAULT, ResponseContext, Settings, Verdict, hide_secrets_of, origin_of,
+        InvokeProtocol, OUTAGE_MS_DEFAULT, Reports, ResponseContext, Settings, Verdict, hide_secrets_of,
+        origin_of,
     },
     model::id::TriggerId,
     stream::{ShardId, StreamArn},
@@ -55,6 +56,8 @@ pub(crate) struct Caller {
     pub target: String,
     pub protocol: InvokeProtocol,
     pub settings: Settings,
+    /// Where discarded records go; `None`: they are dropped.
+    pub destination: Option<Destination>,
     pub shard: ShardId,
     pub stream: StreamArn,
     pub stream_arn: String,
@@ -62,6 +65,7 @@ pub(crate) struct Caller {
     pub rewinds: u32,
     /// Whether the rules for webhooks hold. An event source mapping has Lambda's, whatever its address is.
     is_webhook: bool,
+    reports: Reports,
     http: HttpClient,
 }
 
@@ -77,7 +81,14 @@ impl Caller {
         let protocol = InvokeProtocol::of(&trigger.target);
         let stream = StreamArn { table: table.name.clone(), stream_ms: shard.created_ms };
         let identity = client_identity(&trigger.settings)?;
+        let reports = match (trigger.settings.report_failures, trigger.is_mapping()) {
+            (true, _) => Reports::Required,
+            (false, true) => Reports::Ignored,
+            (false, false) => Reports::Optional,
+        };
         Ok(Self {
+            reports,
+            destination: trigger.destination(&table.name),
             id: trigger.id,
             name: trigger.name().map(str::to_owned),
             target: trigger.target.clone(),
@@ -92,10 +103,18 @@ impl Caller {
         })
     }
 
-    /// For how long an outage does not use up retries; 0: every failure counts, or the retries are not limited.
+    /// Whether it matters if the function has run: a failure can lead to a discard, and the user has not made every one count.
+    fn weighs_failures(&self) -> bool {
+        self.settings.has_limit() && self.settings.outage_ms != Some(0)
+    }
+
+    /// For how long a webhook that fails every call does not use up retries; 0: each such failure counts, or nothing is limited.
     pub(crate) fn outage_ms(&self) -> u64 {
-        let is_limited = self.is_webhook && self.settings.retries_max.is_some();
-        if is_limited { self.settings.outage_ms.unwrap_or(OUTAGE_MS_DEFAULT) } else { 0 }
+        if self.is_webhook && self.weighs_failures() {
+            self.settings.outage_ms.unwrap_or(OUTAGE_MS_DEFAULT)
+        } else {
+            0
+        }
     }
 
     /// The trigger's limit of calls at once, if it has one.
@@ -119,27 +138,35 @@ impl Caller {
         verdict.await.unwrap_or_else(|_| Verdict::Busy(CallFailure::new("the node is stopping")))
     }
 
-    /// Calls the function. If a webhook fails and that would use up a retry, finds out whether the webhook is down.
+    /// Calls the function. If that fails and would count as an attempt, a call without records shows whether the batch is to blame.
     async fn attempt(&self, node: &Node, batch: &Batch) -> Verdict {
         let timeout = Duration::from_millis(self.settings.timeout_ms);
         let mut posted = self.post(node, batch, timeout).await;
-        if self.outage_ms() == 0 || batch.records.is_empty() {
+        if !self.weighs_failures() || batch.records.is_empty() {
             return posted.verdict;
         }
-        if posted.is_broken {
+        if posted.reply == Reply::Closed {
             // The server may have closed a kept connection just as the call was sent.
             posted = self.post(node, batch, timeout).await;
         }
-        if let Verdict::Failed(failure @ CallFailure { cause: FailureCause::Records, .. }) =
-            &mut posted.verdict
-        {
-            let empty = Batch { records: Vec::new(), calls: 0, window: None };
-            let probed = self.post(node, &empty, timeout.min(PROBE_TIMEOUT)).await;
-            if !probed.is_accepted {
-                failure.cause = FailureCause::Outage;
+        // A handler that crashes looks like a function that was never reached.
+        let is_in_doubt = matches!(posted.reply, Reply::Closed | Reply::Gateway);
+        let failure = match posted.verdict {
+            Verdict::Failed(failure)
+                if failure.cause == FailureCause::Records && (is_in_doubt || self.is_webhook) =>
+            {
+                failure
             }
+            verdict => return verdict,
+        };
+        let empty = Batch { records: Vec::new(), calls: 0, window: None };
+        let probed = self.post(node, &empty, timeout.min(PROBE_TIMEOUT)).await;
+        match probed.reply {
+            Reply::Closed | Reply::Gateway | Reply::None if is_in_doubt => Verdict::Busy(failure),
+            Reply::Accepted => Verdict::Failed(failure),
+            _ if self.is_webhook => Verdict::Failed(CallFailure { cause: FailureCause::Outage, ..failure }),
+            _ => Verdict::Failed(failure),
         }
-        posted.verdict
     }
 
     async fn post(&self, node: &Node, batch: &Batch, timeout: Duration) -> Posted {
@@ -153,7 +180,7 @@ impl Caller {
         let (started, records) = (Instant::now(), batch.records.len() as u32);
         let mut call = FunctionCall { at_ms: node.now_ms(), records, payload, ..FunctionCall::default() };
         let answer = self.http.post(&self.target, &headers, body, timeout).await;
-        let is_broken = matches!(answer, Err(HttpError::Broken(_)));
+        let mut reply = if matches!(answer, Err(HttpError::Broken(_))) { Reply::Closed } else { Reply::None };
         let is_accepted = answer.as_ref().is_ok_and(|answer| (200..300).contains(&answer.status));
         let retry_after = answer.as_ref().ok().and_then(|answer| answer.retry_after(node.now_ms()));
         let mut verdict = match answer {
@@ -177,11 +204,18 @@ impl Caller {
                 };
                 let expected = ResponseContext {
                     protocol: self.protocol,
-                    report_failures: self.settings.report_failures,
+                    reports: self.reports,
                     wants_state: batch.window.as_ref().is_some_and(|window| !window.is_final),
                     contains: &|number| batch.records.iter().any(|parcel| parcel.number == number),
                 };
-                response.verdict(expected)
+                let verdict = response.verdict(expected);
+                reply = match verdict {
+                    _ if is_accepted => Reply::Accepted,
+                    Verdict::Busy(_) => Reply::None,
+                    _ if response.may_be_from_gateway() => Reply::Gateway,
+                    _ => Reply::Failed,
+                };
+                verdict
             }
             Err(error @ HttpError::Unreachable(_)) => Verdict::Busy(failure(&error)),
             Err(error @ (HttpError::TimedOut(_) | HttpError::Broken(_))) => Verdict::Failed(failure(&error)),
@@ -200,7 +234,7 @@ impl Caller {
             Verdict::Failed(failure) | Verdict::Busy(failure) => Some(failure.error.clone()),
         };
         node.metrics().function_calls.add(self.id, call);
-        Posted { verdict, is_broken, is_accepted }
+        Posted { verdict, reply }
     }
 
     /// The headers that name a batch; none if it has no records.
@@ -245,12 +279,15 @@ impl Caller {
         node: &Node,
         given_up: &DiscardReport<'_>,
     ) -> Result<(), String> {
-        match &self.settings.on_failure {
+        match &self.destination {
             None => Ok(()),
             Some(Destination::Url(url)) => self.notify(node, url, given_up.document()).await,
             Some(Destination::Table(table)) => {
-                let stored = failures::store(node, table, self.id, self.name.as_deref(), given_up).await;
-                stored.map_err(|error| match node.is_encrypted() {
+                let stored = async {
+                    failures::create_if_implied(node, &self.stream.table, table, self.id).await?;
+                    failures::store(node, table, self.id, self.name.as_deref(), given_up).await
+                };
+                stored.await.map_err(|error| match node.is_encrypted() {
                     true => format!(
                         "the failure table: {}",
                         error.to_string().replace(table.as_str(), "(hidden)")
@@ -274,10 +311,22 @@ impl Caller {
 /// The result of one call.
 struct Posted {
     verdict: Verdict,
-    /// Whether the connection broke before the answer was complete.
-    is_broken: bool,
-    /// Whether the status was 2xx.
-    is_accepted: bool,
+    reply: Reply,
+}
+
+/// Who has answered a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    /// The function, with a status of 2xx.
+    Accepted,
+    /// The function, with another status.
+    Failed,
+    /// Perhaps only a gateway in front of the function.
+    Gateway,
+    /// The connection was closed before the answer was complete.
+    Closed,
+    /// The function was not called, or has not answered in time.
+    None,
 }
 
 /// The certificate that a trigger's calls show, if it has one. Errors: `Invalid`.

@@ -31,6 +31,8 @@ pub(crate) struct Measured {
     at_ms: u64,
     /// Whether all shards have responded.
     is_complete: bool,
+    /// Whether records that are due are trimmed.
+    has_gap: bool,
 }
 
 impl Measured {
@@ -107,7 +109,12 @@ async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Meas
     let age_ms =
         |lag: &Lag| lag.age_ms.unwrap_or(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 });
     let is_complete = lags.iter().all(|lag| lag.age_ms.is_some());
-    Measured { age_ms: lags.iter().map(age_ms).max().unwrap_or(0), at_ms, is_complete }
+    Measured {
+        age_ms: lags.iter().map(age_ms).max().unwrap_or(0),
+        at_ms,
+        is_complete,
+        has_gap: lags.iter().any(|lag| lag.has_gap),
+    }
 }
 
 impl Feeds {
@@ -140,6 +147,19 @@ impl Feeds {
         )
     }
 
+    /// Whether each trigger has a loss that is not dismissed: labels, and 1 or 0. The catalog's leader lists them. A paused trigger
+    /// has not come to its gap yet, so the node that has measured the gap lists that.
+    pub(crate) fn trigger_losses(&self) -> Vec<(String, u64)> {
+        let catalog = self.node.catalog();
+        let triggers = catalog.triggers.values().filter(|_| self.node.leads_catalog());
+        let mut losses: BTreeMap<TriggerId, u64> =
+            triggers.map(|trigger| (trigger.id, trigger.has_loss().into())).collect_tree();
+        losses.extend(
+            lock(&self.state.paused_lags).iter().filter(|(_, lag)| lag.has_gap).map(|(id, _)| (*id, 1)),
+        );
+        self.labelled(losses)
+    }
+
     /// Replaces the ids of triggers by their Prometheus labels.
     fn labelled(&self, values: BTreeMap<TriggerId, u64>) -> Vec<(String, u64)> {
         let catalog = self.node.catalog();
@@ -160,7 +180,7 @@ mod tests {
     fn a_measurement_that_lacks_a_shard_is_repeated_sooner_but_not_at_once() {
         let day_ms = 86_400_000;
         let due = |is_complete| {
-            let measured = Measured { age_ms: 1, at_ms: 0, is_complete };
+            let measured = Measured { age_ms: 1, at_ms: 0, is_complete, has_gap: false };
             [5_000, 30_000, 300_000].map(|now_ms| measured.is_due(now_ms, day_ms))
         };
         assert_eq!(due(true), [false, false, true]);

@@ -32,7 +32,7 @@ use watertable_core::{
     catalog::{Catalog, Claim, ShardKey, ShardPosition, ShardProgress, Trigger, Trouble},
     delivery::{
         Batch, CallFailure, Copier, CopyNeed, CopyStep, DiscardReason, ITEMS_PER_PAGE_MAX, Lane, LaneAction,
-        LaneProgress, LaneSettings, ShortLived, Verdict,
+        LaneProgress, LaneSettings, Verdict,
     },
     model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     partition::{DueTicket, lane_of},
@@ -191,7 +191,8 @@ impl Delivery {
             catalog.triggers.get(&id).ok_or_else(|| Error::unavailable("the trigger is not known here"))?;
         let trigger = Trigger { target, settings, ..listed.clone() };
         let caller = Caller::new(feeds.node.http(), &trigger, table, shard.id(), progress.rewinds())?;
-        let rules = LaneSettings::new(&trigger.settings, table.retention_ms).with_outage(caller.outage_ms());
+        let rules = LaneSettings::new(&trigger.settings, table.backlog_ms()).with_outage(caller.outage_ms());
+        let rules = if trigger.is_mapping() { rules } else { rules.isolating(&trigger.settings) };
         let (copier, lanes) = lanes(rules, &progress, trigger.settings.parallel as usize);
         tracing::info!(trigger = %id, table = %table.label(feeds.node.is_encrypted()), group = shard.group.0, epoch = progress.epoch, "delivery started");
         let projection = RecordBuilder {
@@ -398,10 +399,8 @@ impl Delivery {
     fn advance_lanes(&mut self, is_tight: bool, now_ms: u64) -> Option<u64> {
         let has_capacity = self.has_capacity();
         let holds_items = self.copier.as_ref().is_some_and(Copier::is_sending);
-        let short_lived = self.short_lived().filter(|_| !holds_items);
         let mut wake_ms: Option<u64> = None;
         for index in 0..self.lanes.len() {
-            self.lanes[index].set_short_lived(short_lived);
             if !has_capacity || is_tight {
                 self.lanes[index].flush();
             }
@@ -461,12 +460,6 @@ impl Delivery {
         self.trouble.as_ref().is_some_and(|trouble| !trouble.is_over)
     }
 
-    /// The records from before the retention first needed the archive.
-    fn short_lived(&self) -> Option<ShortLived> {
-        let last_index = self.feeds.node.last_local_only(&self.replica)?;
-        Some(ShortLived { last_index, retention_ms: self.feeds.node.local_retention_ms() })
-    }
-
     /// How many records to read at most. While memory is tight, what is beyond the next batches would only be shed.
     fn records_max(&self, page_max: usize, is_tight: bool) -> usize {
         let next_batches = self.caller.settings.batch_size as usize * self.lanes.len();
@@ -495,7 +488,7 @@ impl Delivery {
         // A copy must not wait for new changes.
         self.is_behind |= self.copier.is_some();
         let mut reader = LogReader::new(ShardPosition::At(from));
-        reader.show_ticket(self.due);
+        reader.register(self.due);
         let records_max = self.records_max(RECORDS_PER_PAGE_MAX, is_tight);
         let Some(request) = reader.request(records_max, !self.is_behind) else { return };
 

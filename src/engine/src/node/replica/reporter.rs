@@ -19,13 +19,10 @@ const QUEUE_MAX: usize = 16_384;
 /// How long reports are collected before they are sent.
 const COLLECT_DELAY: Duration = Duration::from_millis(5);
 
-/// The report of a partition's leader to the catalog.
-pub(crate) fn leader_report(
-    group: GroupId,
-    node: NodeId,
-    term: u64,
-    published: &PartitionState,
-) -> LeaderReport {
+/// The report of a partition's leader to the catalog. It has the shards as clients list them, without what has expired.
+pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, state: &PartitionState) -> LeaderReport {
+    let published = state.visible();
+    let held = state.shards.iter().map(|shard| shard.stream_ms).filter(|ms| published.shard(*ms).is_none());
     let rolled = published.shards.iter().filter(|shard| !shard.rollovers.is_empty());
     let seal = published.sealed.as_ref().map(|seal| ReportedSeal {
         cuts: seal.cuts.clone(),
@@ -41,6 +38,7 @@ pub(crate) fn leader_report(
         lineage: Lineage {
             rollovers: rolled.map(|stream| (stream.stream_ms, stream.rollovers.clone())).collect_tree(),
             seal,
+            held: held.collect_tree(),
             changes_end: changes_end.map(cursor_of),
             shard_ends: shard_ends.map(|(stream_ms, end)| (*stream_ms, cursor_of(*end))).collect_tree(),
         },

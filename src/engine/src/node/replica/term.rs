@@ -218,6 +218,7 @@ mod tests {
             archiving: Default::default(),
             recoveries: 0,
             forks: Vec::new(),
+            backlog: Default::default(),
             vector_indexes: Default::default(),
         }
     }

@@ -72,6 +72,9 @@ pub(crate) struct GetOldestLock;
 pub(crate) struct Locate {
     pub stream_ms: u64,
     pub start: Start,
+    /// See [`RecordsRequest::sees_backlog`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sees_backlog: bool,
 }
 
 /// Stores the checkpoints of readers of the partition's shards; `None` deletes a reader.
@@ -212,6 +215,9 @@ pub(crate) struct RecordsRequest {
     /// The ticket of a restored reader. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<DueTicket>,
+    /// Whether it is for a registered reader, which also gets the expired records that are still kept. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sees_backlog: bool,
 }
 
 /// Records of a shard, as logged (images encoded).

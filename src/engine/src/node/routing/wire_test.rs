@@ -131,11 +131,16 @@ fn transaction_requests_keep_their_encoding() {
 #[test]
 fn requests_of_log_readers_keep_their_encoding() {
     let (group, stream_ms, start) = (GroupId(1), 2, Start::Latest);
-    check(Locate { stream_ms, start }, In::Locate { stream_ms, start }, Out::Locate(Cursor::default()));
+    check(
+        Locate { stream_ms, start, sees_backlog: false },
+        In::Locate { stream_ms, start },
+        Out::Locate(Cursor::default()),
+    );
     let records = RecordsRequest {
         last_index: None,
         timeline: None,
         due: None,
+        sees_backlog: false,
         wakes_at_any_entry: false,
         group,
         stream_ms,

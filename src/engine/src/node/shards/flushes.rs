@@ -156,7 +156,7 @@ fn cut_limit(state: &PartitionState) -> Option<u64> {
 ///
 /// Usually that is the store's flush delay (30 minutes; none with sled). It is less if half the stream's retention is, or if
 /// `--erase-within` is short.
-/// A cut does not wait if a stream may have been discarded. It waits only for `pause` on a full disk, for a deleted table
+/// A cut does not wait if a stream may have been discarded. It waits only for `pause` on a full disk or one that sheds a backlog, for a deleted table
 /// or a split partition, for the first cut of an encrypted log, and while the cluster has nodes of 0.3 or earlier.
 fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) -> Duration {
     let state = cut.replica.state.borrow().clone();
@@ -168,10 +168,13 @@ fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) ->
     let is_awaited = node.is_encrypted() && cut_limit(flushed).is_none();
     // An older version that rebuilds a replica needs the sender's floor to be as high as its own.
     let has_older_nodes = node.catalog().format < format::COMPRESSION;
+    let was_shed =
+        node.catalog().tables.get(&cut.replica.table).is_some_and(|table| table.backlog.since_ms > 0);
+    let is_shedding = was_shed && super::backlog::room_bytes(node) == 0;
     let delay = node.items().flush_delay().min(node.shared.erase_within.flush_wait());
     if may_be_discarded {
         Duration::ZERO
-    } else if node.shared.log.is_full() || has_older_nodes || may_rest || is_awaited {
+    } else if node.shared.log.is_full() || is_shedding || has_older_nodes || may_rest || is_awaited {
         pause
     } else if state.shards.is_empty() {
         pause.max(delay)

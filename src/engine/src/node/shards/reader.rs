@@ -38,7 +38,7 @@ const READ_BYTES: usize = 2 * 1024 * 1024;
 impl PartitionRequest for Locate {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Cursor, Error> {
         node.ensure_readable(replica, true).await?;
-        let published = replica.state.borrow().clone();
+        let published = as_seen(&replica.state.borrow(), self.sees_backlog);
         let shard = published.shard(self.stream_ms).ok_or(Error::Trimmed)?;
         let (first, last) = readable_range(&published, shard.opened, shard.closed);
         let at = |index| Cursor { index, ordinal: 0 };
@@ -143,7 +143,7 @@ impl Node {
         let mut cursor = request.cursor;
         loop {
             replica.group.record_read();
-            let state = published.borrow_and_update().clone();
+            let state = as_seen(&published.borrow_and_update(), request.sees_backlog);
             let page =
                 self.read_records(replica.group.id(), &state, RecordsRequest { cursor, ..request }).await;
             let page = match page {
@@ -252,8 +252,21 @@ impl Node {
     /// Changes outside of shards do not count. Otherwise a reader with the last record of a stream that was turned off
     /// would be told of a gap.
     pub(crate) async fn changes_end(&self, replica: &Replica, index: u64) -> Option<Offset> {
-        let state = Some(replica.state.borrow().clone()).filter(|state| state.newest_stream_ms > 0)?;
-        let (log, group) = (self.shared.log.clone(), replica.group.id());
+        let state = replica.state.borrow().clone();
+        self.changes_end_in(replica.group.id(), state, index).await
+    }
+
+    /// The same for a given state of a partition.
+    pub(super) async fn changes_end_in(
+        &self,
+        group: GroupId,
+        state: PartitionState,
+        index: u64,
+    ) -> Option<Offset> {
+        if state.newest_stream_ms == 0 {
+            return None;
+        }
+        let log = self.shared.log.clone();
         let search = move || {
             for index in state.trimmed_ranges(index).flatten().rev() {
                 let (_, payload) = log.read(group, index, index + 1, 1).ok()?.pop()?;
@@ -321,6 +334,11 @@ impl Node {
             error => Error::unreadable_log(error),
         })
     }
+}
+
+/// The state of a partition as a reader sees it.
+fn as_seen(state: &PartitionState, sees_backlog: bool) -> PartitionState {
+    if sees_backlog { state.clone() } else { state.visible().into_owned() }
 }
 
 /// The first and last index that may hold records of a shard now. There are none if the first is above the last.

@@ -48,11 +48,11 @@ impl PartitionRequest for GetBounds {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Bounds, Error> {
         let Self { stream_ms, from_ms, to_ms } = self;
         let cut = |state: &PartitionState| (state.trimmed, state.cut_index());
-        let cut_before = cut(&replica.state.borrow());
-        let locate = |start| Locate { stream_ms, start }.handle(node, replica);
+        let cut_before = cut(&replica.state.borrow().visible());
+        let locate = |start| Locate { stream_ms, start, sees_backlog: false }.handle(node, replica);
         let end = to_ms.map_or(Start::Latest, |ms| Start::Timestamp(ms.saturating_add(1)));
         let changes = locate(Start::Timestamp(from_ms)).await?..locate(end).await?;
-        let state = replica.state.borrow().clone();
+        let state = replica.state.borrow().visible().into_owned();
         if cut(&state) != cut_before {
             return Err(Error::unavailable("the log is being trimmed"));
         }
@@ -97,7 +97,7 @@ struct LogOfStream<'a> {
 
 impl LogOfStream<'_> {
     async fn locate(&self, start: Start) -> Result<Cursor, Error> {
-        Locate { stream_ms: self.stream_ms, start }.handle(self.node, self.replica).await
+        Locate { stream_ms: self.stream_ms, start, sees_backlog: false }.handle(self.node, self.replica).await
     }
 
     /// A span is noted when the clock is right again, but the changes from while the clock was ahead are misdated, too. Their real
@@ -284,6 +284,7 @@ impl StreamSearch {
             last_index: Some(last),
             timeline: None,
             due: None,
+            sees_backlog: false,
         };
         let (page, _) = self.node.read_confirmed_records(request).await?;
         ReadTimeline::of(self.table()).ensure_current(&self.node.catalog())?;

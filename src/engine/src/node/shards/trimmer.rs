@@ -5,7 +5,8 @@
 //! triggers, which may have to give up records. The horizon is replicated, so all replicas agree on it. A node cuts its
 //! log at the horizon once its item store has flushed that (`flushes`).
 //!
-//! Readers that must not lose records hold the horizon back ([`HOLDS`]). The log of a stream that reaches back into the
+//! Indexes, splits and the archive hold the horizon back ([`HOLDS`]). So do triggers and consumers, but only for themselves
+//! (`holds`): the records that they keep *expire* for all other readers, by another entry in the log. The log of a stream that reaches back into the
 //! archive is cut without moving the horizon (`offload`). The child of a split is trimmed only after its parent, so that
 //! the records of a key go oldest first.
 //!
@@ -24,13 +25,14 @@ use tokio::{
     time::{Instant, timeout},
 };
 use watertable_core::{
-    catalog::Stream,
+    catalog::{BacklogLimit, Stream},
     model::{
+        format,
         id::{GroupId, NodeId, Position},
         limits::{RETENTION_MS, TRIM_DELAY_MS_MAX},
     },
     partition::{
-        Control, RecentCalls,
+        Control, ExpiredRecords, RecentCalls,
         entry::{self, Body, Entry},
     },
     stream::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before},
@@ -40,6 +42,7 @@ use watertable_raft::{PartitionState, Status};
 
 use super::{
     flushes::{Cut, Flushes},
+    holds::Holds,
     offload::{self, offload},
     reader::time_of,
 };
@@ -61,7 +64,7 @@ const NO_STREAM_RETENTION_MS: u64 = RecentCalls::RETENTION_MS;
 const NO_STREAM_ENTRIES_MIN: u64 = 64;
 /// How many entries without changes (new leaders, progress of readers) are searched for the last change. If there are
 /// more, they are trimmed although they hold no records.
-const OTHER_ENTRIES_MAX: u64 = 16 * 1024;
+pub(super) const OTHER_ENTRIES_MAX: u64 = 16 * 1024;
 /// How many entries are read at once to find the last change.
 const ENTRIES_PER_READ: u64 = 16;
 /// How many bytes of a log are searched for its oldest record.
@@ -80,7 +83,7 @@ const OFFLOADED_REST_MS_MAX: u64 = TRIM_DELAY_MS_MAX / 4;
 /// Returns the last entry that a reader no longer needs in a partition led here; `None`: unknown, so nothing is trimmed.
 type Hold = fn(&Node, &Replica) -> Option<u64>;
 
-/// All holds on trimming. Triggers, consumers and subscriptions have none: they lose records older than the retention.
+/// The holds on trimming that keep records for all readers.
 const HOLDS: &[Hold] = &[Node::index_hold, Node::archive_hold, split_hold];
 
 /// Until a split is complete, a replica that lags must get the seal by the log: a snapshot would have no items for the children.
@@ -96,6 +99,7 @@ pub(crate) async fn run(node: Node) {
     let mut quiet_checks = Checks::default();
     let quiet_age_ms = node.shared.erase_within.quiet_log_age().as_millis() as u64;
     let mut ahead: BTreeMap<GroupId, LogSamples> = BTreeMap::new();
+    let mut backlog_limits: BTreeMap<GroupId, BacklogLimit> = BTreeMap::new();
     let mut followers = Followers::default();
     let mut flushes = Flushes::default();
     let mut warned = false;
@@ -105,6 +109,7 @@ pub(crate) async fn run(node: Node) {
         let (replicas, in_doubt) = (node.replicas(), node.shared.clock.is_in_doubt());
         let runs = |group: &GroupId| node.running_replica(*group).is_some();
         ahead.retain(|group, _| runs(group));
+        backlog_limits.retain(|group, _| runs(group));
         checks.retain(runs);
         quiet_checks.retain(runs);
         followers.progress.retain(|(group, _), _| runs(group));
@@ -115,6 +120,11 @@ pub(crate) async fn run(node: Node) {
             let seen = watch(&node, replica, &mut ahead);
             if in_doubt || !replica.is_serving() {
                 continue;
+            }
+            let limit =
+                node.catalog().tables.get(&replica.table).map(|table| table.backlog).unwrap_or_default();
+            if backlog_limits.insert(group, limit) != Some(limit) {
+                checks.forget(group); // a disk may be waiting for the room
             }
             let discarded = discarded(&node, replica);
             let retention_ms = log_retention_ms(&node, replica);
@@ -199,6 +209,11 @@ impl Checks {
         is_due
     }
 
+    /// Has a group checked at once.
+    fn forget(&mut self, group: GroupId) {
+        self.0.remove(&group);
+    }
+
     /// Has a check repeated after [`RETRY_DELAY`] at the latest.
     fn retry_soon(&mut self, group: GroupId) {
         if let Some((next, _)) = self.0.get_mut(&group) {
@@ -263,11 +278,16 @@ pub(crate) fn log_retention_ms(node: &Node, replica: &Replica) -> u64 {
 
 /// The time before which records are too old even for the archive, and the retention; `None`: the clocks are in doubt.
 pub(super) fn full_cutoff_ms(node: &Node, replica: &Replica) -> Option<(u64, u64)> {
+    let retention_ms = full_retention_ms(node, replica);
+    Some((cutoff_for(node, retention_ms)?, retention_ms))
+}
+
+/// The time before which records are older than an age by every clock; `None`: the clocks are in doubt.
+pub(super) fn cutoff_for(node: &Node, age_ms: u64) -> Option<u64> {
     if node.shared.clock.is_in_doubt() {
         return None;
     }
-    let retention_ms = full_retention_ms(node, replica);
-    Some((cutoff(node.certain_ms(), retention_ms, clock_offset_ms_max(node))?, retention_ms))
+    cutoff(node.certain_ms(), age_ms, clock_offset_ms_max(node))
 }
 
 /// How long the entries of this replica's log can be read, milliseconds.
@@ -288,7 +308,7 @@ fn limited_retention_ms(node: &Node, replica: &Replica, limit_ms: u64) -> u64 {
 }
 
 /// Triggers give up records older than the retention. That takes time, and the records must still be there.
-fn trigger_grace_ms(retention_ms: u64) -> u64 {
+pub(super) fn trigger_grace_ms(retention_ms: u64) -> u64 {
     (retention_ms / TRIGGER_GRACE_DIVISOR).min(TRIGGER_GRACE_MS_MAX)
 }
 
@@ -330,7 +350,7 @@ pub(crate) async fn due_ms(node: &Node, replica: &Replica) -> Option<u64> {
     Some(archive_ms.min(oldest_ms.min(end_ms) + log_retention_ms(node, replica)))
 }
 
-fn has_changes(payload: &bytes::Bytes) -> bool {
+pub(super) fn has_changes(payload: &bytes::Bytes) -> bool {
     Entry::decode(payload.clone())
         .is_ok_and(|entry| matches!(entry.body, Body::Changes(_) | Body::Control(Control::Due(_))))
 }
@@ -374,6 +394,16 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &Catal
     if has_stream && !(check.is_current(node).await && log_retention_ms(node, replica) <= old.retention_ms) {
         return Attempt::Failed;
     }
+    let last_free = if has_stream { last_free(node, replica, index).await } else { Some(index) };
+    if last_free < Some(index) {
+        let expired = timeout(PROPOSAL_TIMEOUT, propose_expiry(node, replica, old, index)).await;
+        if last_free.is_none() || expired != Ok(Attempt::Done) {
+            return Attempt::Failed;
+        }
+    }
+    let Some(index) = last_free.filter(|index| Some(*index) > replica.state.borrow().cut_index()) else {
+        return Attempt::Done;
+    };
     // A group without a majority accepts no entry until it has one again: the others do not wait for it.
     let propose = || timeout(PROPOSAL_TIMEOUT, propose_horizon(node, replica, old, index));
     let cut_index = || replica.state.borrow().cut_index();
@@ -391,7 +421,55 @@ async fn move_horizon(node: &Node, replica: &Replica, old: Cutoff, check: &Catal
     Attempt::Done
 }
 
-/// The last entry that is old enough, and that no reader holds; `None`: the log is cut there already.
+/// The last entry up to `last_old` that no registered reader holds; `None`: unknown at the moment.
+async fn last_free(node: &Node, replica: &Replica, last_old: u64) -> Option<u64> {
+    let found = timeout(PROPOSAL_TIMEOUT, Holds::last_free(node, replica, last_old)).await.ok()?;
+    let found = found.inspect_err(
+        |error| tracing::debug!(group = replica.group.id().0, %error, "could not find the unread records"),
+    );
+    // The user has discarded these records, read or not.
+    Some(found.ok()?.max(discarded(node, replica).unwrap_or(0)).min(last_old))
+}
+
+/// Ends the stream at its retention for the readers that are not registered, although the log keeps its entries. Nothing after
+/// `last_old` expires.
+async fn propose_expiry(node: &Node, replica: &Replica, old: Cutoff, last_old: u64) -> Attempt {
+    let (log, group) = (node.shared.log.clone(), replica.group.id());
+    let visible = || replica.state.borrow().visible().into_owned();
+    let state = visible();
+    // Records go oldest first, so those in the archive and in a parent's log have to go before.
+    let is_next = state.offloaded.is_none() && !waits_for_parent(node, replica);
+    if !is_next || state.shards.is_empty() || node.catalog().format < format::BACKLOGS {
+        return Attempt::Done;
+    }
+    let Some((before_ms, _)) = full_cutoff_ms(node, replica) else { return Attempt::Done };
+    let expired = Cutoff { before_ms, up_to: old.up_to.filter(|_| !old.offloads), ..old };
+    let find = move || horizon(&log, group, &state, expired, false);
+    let Ok(Ok(found)) = node.shared.environment.blocking(find).await else { return Attempt::Failed };
+    let Some(index) = found.map(|index| index.min(last_old)).filter(|index| Some(*index) > visible().trimmed)
+    else {
+        return Attempt::Done;
+    };
+    for index in visible().trim_steps(index) {
+        let changes_end = node.changes_end_in(group, visible(), index).await;
+        let expiry =
+            ExpiredRecords { index, changes_end, before_ms: stamped_before(node, group, index).await };
+        if replica.propose_control(Control::Expire(expiry)).await.is_err() {
+            return Attempt::Failed;
+        }
+        tracing::debug!(group = group.0, index, "expired records are kept for registered readers");
+    }
+    Attempt::Done
+}
+
+/// A time before which all entries up to an index were stamped, ms since 1970; `None`: unknown.
+async fn stamped_before(node: &Node, group: GroupId, index: u64) -> Option<u64> {
+    let log = node.shared.log.clone();
+    let stamp_ms = node.shared.environment.blocking(move || time_of(&log, group, index).ok()?).await;
+    stamp_ms.ok().flatten().map(|stamp_ms| stamp_ms + 1)
+}
+
+/// The last entry that is old enough, and that none of [`HOLDS`] needs; `None`: the log is cut there already.
 async fn next_horizon(node: &Node, replica: &Replica, old: Cutoff) -> io::Result<Option<u64>> {
     let state = replica.state.borrow().clone();
     let (log, group) = (node.shared.log.clone(), replica.group.id());
@@ -409,11 +487,7 @@ async fn next_horizon(node: &Node, replica: &Replica, old: Cutoff) -> io::Result
 
 async fn propose_horizon(node: &Node, replica: &Replica, old: Cutoff, index: u64) {
     let group = replica.group.id();
-    let stamped_before = async |index| {
-        let log = node.shared.log.clone();
-        let stamp_ms = node.shared.environment.blocking(move || time_of(&log, group, index).ok()?).await;
-        stamp_ms.ok().flatten().map(|stamp_ms| stamp_ms + 1)
-    };
+    let stamped_before = |index| stamped_before(node, group, index);
     let offloaded = if old.offloads {
         let before_ms = stamped_before(index).await.unwrap_or(old.before_ms);
         offload(node, group, &replica.state.borrow(), index, before_ms)
@@ -472,7 +546,7 @@ fn discarded(node: &Node, replica: &Replica) -> Option<u64> {
 }
 
 /// The first index after both the cut and the trim horizon.
-fn first_retained(log: &Log, group: GroupId, state: &PartitionState) -> u64 {
+pub(super) fn first_retained(log: &Log, group: GroupId, state: &PartitionState) -> u64 {
     let floor = log.state(group).and_then(|state| state.floor).map(|floor| floor.index);
     floor.max(state.cut_index()).map_or(0, |index| index + 1)
 }
@@ -526,7 +600,7 @@ fn quiet_horizon(
 }
 
 /// The last wanted entry of a range; gives up after [`OTHER_ENTRIES_MAX`] other entries.
-fn last_entry(
+pub(super) fn last_entry(
     log: &Log,
     group: GroupId,
     indexes: RangeInclusive<u64>,

@@ -415,13 +415,15 @@ impl<'a, 'b> Planner<'a, 'b> {
         if self.wanted.view_type().is_none_or(|wanted| Some(wanted) == present) {
             return Ok(());
         }
+        let mut request = json!({ "StreamSpecification": self.wanted.stream_specification });
         if present.is_some() {
             self.check_loss("StreamSpecification", "replace its stream")?;
-            let request = json!({ "StreamSpecification": { "StreamEnabled": false } });
-            self.push("turn off the stream of", "UpdateTable", request);
+            // Turning the stream off and on would leave the changes in between without records.
+            request["WatertableReplacesStream"] = true.into();
+            self.push("replace the stream of", "UpdateTable", request);
+        } else {
+            self.push("turn on the stream of", "UpdateTable", request);
         }
-        let request = json!({ "StreamSpecification": self.wanted.stream_specification });
-        self.push("turn on the stream of", "UpdateTable", request);
         self.changes.has_new_stream = true;
         Ok(())
     }

@@ -2,15 +2,18 @@
 //!
 //! Besides its template, a trigger has two tags: its stack and id there, and a digest of what it was last given. So one that
 //! somebody has paused stays paused until the template changes it.
+//!
+//! A trigger that gets another id or another stream is changed in place, not deleted and created. So it keeps its position, and its
+//! function gets all that was still due.
 
 use serde_json::{Value, json};
-use watertable_core::catalog::FOLLOWER_TAG;
+use watertable_core::{catalog::FOLLOWER_TAG, delivery::shown_address};
 use watertable_follow::SOURCE_TAG;
 use watertable_sdk::{self as sdk, encode, table::Description};
 use watertable_template::{Fault, Table, Trigger, Wanted};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Action, Options, Plan, Step, Stop};
+use super::{Action, Options, Plan, Step, Stop, Succession};
 use crate::cli::apply::{
     Triggers,
     cluster::{Cluster, list, text},
@@ -26,7 +29,10 @@ const DIGEST_TAG: &str = "watertable:digest";
 pub(super) struct Mapping {
     pub path: String,
     pub tags_path: String,
-    stream: Value,
+    pub stream: Value,
+    /// Its function's address or ARN.
+    function: String,
+    is_table_deleted: bool,
     /// Whether the trigger goes on with later streams of its table.
     follows_new_streams: bool,
     tags: Value,
@@ -40,6 +46,21 @@ impl Mapping {
     /// Its id in its template, or else its own.
     fn id(&self) -> &str {
         self.tags[RESOURCE_TAG].as_str().unwrap_or(&self.path).rsplit('/').next().unwrap_or_default()
+    }
+
+    pub(super) fn uuid(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    fn calls(&self, function: &str) -> bool {
+        self.function == shown_address(function) || self.function.ends_with(&format!(":function:{function}"))
+    }
+
+    /// Whether the template may change it into another trigger of its table.
+    fn is_replaceable(&self, options: &Options) -> bool {
+        let is_own =
+            self.ownership(options) == Ownership::Own || (options.adopts && self.is_in_doubt(options));
+        is_own && !self.is_table_deleted
     }
 
     fn has_tags(&self, tags: &Value) -> bool {
@@ -80,7 +101,17 @@ async fn mappings(cluster: &Cluster) -> Result<Vec<Mapping>, sdk::Fault> {
             let path = format!("{MAPPINGS}/{}", text(&mapping["UUID"]));
             let stream = mapping["EventSourceArn"].clone();
             let follows_new_streams = mapping["WatertableFollowsNewStreams"] == true;
-            all.push(Mapping { path, tags_path, stream, follows_new_streams, tags });
+            let function = text(&mapping["FunctionArn"]).to_owned();
+            let is_table_deleted = mapping["WatertableTableDeleted"] == true;
+            all.push(Mapping {
+                path,
+                tags_path,
+                stream,
+                function,
+                is_table_deleted,
+                follows_new_streams,
+                tags,
+            });
         }
         let Some(marker) = page["NextMarker"].as_str() else { return Ok(all) };
         path = format!("{MAPPINGS}?Marker={}", encode(marker, ""));
@@ -106,13 +137,6 @@ pub(super) async fn check_readers(
     let line = table.line_of("StreamSpecification");
     for mapping in mappings(cluster).await?.iter().filter(is_reader).filter(|mapping| !is_renewed(mapping)) {
         if mapping.follows_new_streams {
-            let message = format!(
-                "{}: trigger {} of {} goes on with the new stream. It gets no record of a change in the moment between the two streams",
-                table.id,
-                mapping.id(),
-                table.name
-            );
-            warnings.push(Fault { line, message });
             continue;
         }
         let advice = if options.adopts { "" } else { ". Delete it first, or give --adopt" };
@@ -225,6 +249,7 @@ pub(super) async fn add_steps<'a>(
 ) -> Result<(), Stop> {
     let mut found = mappings(cluster).await?;
     let mut steps = Vec::new();
+    let mut new = Vec::new();
     for trigger in &wanted.triggers {
         let stream = stream_of(cluster, wanted, trigger, renewed).await?;
         let digest = xxh3_64(json!([trigger.function, trigger.settings]).to_string().as_bytes());
@@ -269,21 +294,79 @@ pub(super) async fn add_steps<'a>(
                         format!("{}, so this one does not change it. {advice}", other.whose(options));
                     return Err(Stop::Template(Fault { line: trigger.line, message }));
                 }
-                (
-                    "create",
-                    Action::Create(
-                        trigger,
-                        tags,
-                        start_of(cluster, trigger, options, &mut plan.warnings).await?,
-                    ),
-                )
+                let start = start_of(cluster, trigger, options, &mut plan.warnings).await?;
+                new.push(NewTrigger { trigger, tags, start, predecessor: None });
+                continue;
             }
         };
         steps.push(Step { text: format!("{verb} trigger {} of {}", trigger.id, trigger.table), action });
     }
+    find_predecessors(&mut new, &mut found, options);
     add_deletions(found, wanted, options, plan);
     plan.steps.extend(steps);
+    plan.steps.extend(new.into_iter().map(NewTrigger::into_step));
     Ok(())
+}
+
+/// A trigger of the template that does not exist under its id on its stream.
+struct NewTrigger<'a> {
+    trigger: &'a Trigger,
+    tags: Value,
+    start: Value,
+    /// The trigger that it replaces.
+    predecessor: Option<Mapping>,
+}
+
+impl<'a> NewTrigger<'a> {
+    fn into_step(self) -> Step<'a> {
+        let Self { trigger, tags, start, predecessor } = self;
+        let Trigger { id, table, function, .. } = trigger;
+        let Some(mapping) = predecessor else {
+            return Step {
+                text: format!("create trigger {id} of {table}"),
+                action: Action::Create(trigger, tags, start),
+            };
+        };
+        let text = match mapping.id() {
+            former if former == id => {
+                format!("move trigger {id} of {table} to the new stream, after the rest of the old one")
+            }
+            former => format!("replace trigger {former} of {table} by {id}, which gets what was still due"),
+        };
+        // Another function under another id may be a new one, which the template wants to get all records.
+        let rewinds = start == "TRIM_HORIZON" && mapping.id() != id && !mapping.calls(function);
+        Step { text, action: Action::Replace(trigger, tags, Succession { mapping, rewinds }) }
+    }
+}
+
+/// Pairs new triggers with those that the template no longer has: by their ids, then by their functions, and at last if they are
+/// the only ones of their table.
+fn find_predecessors(new: &mut [NewTrigger<'_>], found: &mut Vec<Mapping>, options: &Options) {
+    let is_candidate = |mapping: &Mapping, trigger: &Trigger| {
+        mapping.table() == trigger.table && mapping.is_replaceable(options)
+    };
+    let rules: [fn(&Mapping, &Trigger) -> bool; 2] =
+        [|mapping, trigger| mapping.id() == trigger.id, |mapping, trigger| mapping.calls(&trigger.function)];
+    for is_same in rules {
+        for new in new.iter_mut().filter(|new| new.predecessor.is_none()) {
+            let at = found
+                .iter()
+                .position(|mapping| is_candidate(mapping, new.trigger) && is_same(mapping, new.trigger));
+            new.predecessor = at.map(|at| found.remove(at));
+        }
+    }
+    for at in 0..new.len() {
+        let trigger = new[at].trigger;
+        let rivals = new
+            .iter()
+            .filter(|other| other.predecessor.is_none() && other.trigger.table == trigger.table)
+            .count();
+        let candidates: Vec<usize> =
+            (0..found.len()).filter(|at| is_candidate(&found[*at], trigger)).collect();
+        if let ([only], 1, None) = (&candidates[..], rivals, &new[at].predecessor) {
+            new[at].predecessor = Some(found.remove(*only));
+        }
+    }
 }
 
 /// `found`: the triggers that the template does not have.
