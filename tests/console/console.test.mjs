@@ -160,6 +160,7 @@ test("a trigger is made, fails, is seen to fail, and what it gave up is delivere
     await stage.browser.picture(page, "trigger-failed");
     target.state.status = 200;
     await page.getByRole("button", { name: "Deliver again" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Deliver", exact: true }).click();
     await page.getByText("Nothing was given up.").waitFor();
     const nothingFails = page.getByRole("link", { name: "Triggers", exact: true });
     await nothingFails.waitFor();

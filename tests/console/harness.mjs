@@ -124,7 +124,7 @@ export async function startFunction() {
         request.on("end", () => {
             calls.push(JSON.parse(body));
             paths.push(request.url);
-            response.writeHead(state.status).end("{}");
+            setTimeout(() => response.writeHead(state.rejects?.(body) ? 500 : state.status).end("{}"), state.delayMillis ?? 0);
         });
     });
     await new Promise((done) => { server.listen(0, "127.0.0.1", done); });

@@ -148,3 +148,72 @@ test("a change keeps the outage, the client certificate and the hidden tokens, w
     assert.equal((await describe()).hasClientCertificate, true);
     target.stop();
 });
+
+/** Creates a table with so many items, and a trigger that gets them all and never retries. */
+async function failingTrigger(tableName, target, itemCount, settings = {}) {
+    await createTable(stage.cluster.origins[0], tableName);
+    for (let id = 0; id < itemCount; id += 1) {
+        await ask("PutItem", { TableName: tableName, Item: { id: { S: `item-${id}` } } });
+    }
+    const { triggerId } = await ask("Triggers.CreateTrigger", {
+        tableName,
+        target: target.url,
+        startingPosition: "STARTING_POSITION_TRIM_HORIZON",
+        settings: { maximumRetryAttempts: 0, outageMillis: 0, ...settings },
+    });
+    return triggerId;
+}
+
+test("one redrive covers all failed records, passes a bad one, and waits for a slow function", async () => {
+    const target = await startFunction();
+    target.state.status = 500;
+    const triggerId = await failingTrigger("mails", target, 130);
+    const waiting = async () => (await ask("Triggers.ListFailures", { triggerId, limit: 1000 })).failures.length;
+    await until("all records being given up", async () => (await waiting()) === 130);
+    const page = await open(`triggers/${triggerId}`);
+    await page.getByRole("button", { name: "Next page" }).click();
+    await until("the second page", async () => (await page.getByRole("button", { name: "Dismiss" }).count()) === 30);
+    await page.getByRole("button", { name: "First page" }).click();
+
+    Object.assign(target.state, { status: 200, rejects: (body) => body.includes('"item-7"') });
+    target.calls.length = 0;
+    await page.getByRole("button", { name: "Deliver again" }).click();
+    await page.getByText("may already have got newer changes").waitFor();
+    await page.getByRole("dialog").getByRole("button", { name: "Deliver", exact: true }).dblclick();
+    await page.getByText("129 records delivered, 1 failed again").waitFor();
+    const accepted = target.calls.filter((event) => !JSON.stringify(event).includes('"item-7"'));
+    const marks = accepted.flatMap(({ Records }) => Records).map(({ redriven }) => redriven);
+    assert.deepEqual(marks, Array(129).fill(true));
+
+    Object.assign(target.state, { rejects: undefined, delayMillis: 11_000 });
+    await page.getByRole("heading", { name: "1 record given up" }).waitFor();
+    await page.getByRole("button", { name: "Deliver", exact: true }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Deliver", exact: true }).click();
+    await page.getByText("1 record delivered", { exact: true }).waitFor({ timeout: 30_000 });
+    assert.equal(await waiting(), 0);
+    target.stop();
+});
+
+test("dropped records are shown everywhere until the loss is dismissed", async () => {
+    const target = await startFunction();
+    target.state.rejects = (body) => body.includes('"item-1"');
+    const triggerId = await failingTrigger("letters", target, 3, { onFailure: "none" });
+    const page = await open("");
+    await page.getByText("A trigger of letters has lost records").waitFor();
+    assert.equal(await page.getByText("Healthy").count(), 0);
+    await page.goto(`${stage.cluster.origins[0]}/console/#/triggers/${triggerId}`);
+    await page.getByText("1 record given up and kept nowhere").waitFor();
+    await page.getByRole("button", { name: "Dismiss the loss" }).click();
+    await page.getByText("kept nowhere").waitFor({ state: "detached" });
+    assert.equal((await ask("Triggers.GetTrigger", { triggerId })).droppedRecords, 0);
+    target.stop();
+});
+
+test("the dialog that deletes a trigger names its unread records", async () => {
+    const target = await startFunction();
+    target.state.status = 503;
+    const page = await open(`triggers/${await failingTrigger("parcels", target, 3)}`);
+    await page.getByRole("button", { name: "Delete", exact: true }).click();
+    await page.getByText("It has 3 unread records").waitFor();
+    target.stop();
+});

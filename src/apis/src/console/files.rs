@@ -27,6 +27,7 @@ macro_rules! files {
 
 files! {
     "audit.js",
+    "backlog.js",
     "backups.js",
     "chart.js",
     "cluster.js",
@@ -37,6 +38,7 @@ files! {
     "example.js",
     "expiry.js",
     "explorer.js",
+    "failures.js",
     "find.js",
     "grid.js",
     "history.js",

@@ -28,6 +28,8 @@ export const state = globalThis.watertable ??= {
     counters: new Map(),
     /** The triggers. */
     triggers: [],
+    /** The consumers. */
+    consumers: [],
     /** While this page writes example data: the function that stops it. */
     stopExample: null,
     /** Who hears of changes. */
@@ -54,7 +56,7 @@ export function change(changes) {
 export function useKey(key) {
     if (!key) {
         state.counters.clear();
-        change({ cluster: null, clusterError: null, samples: [], triggers: [] });
+        change({ cluster: null, clusterError: null, samples: [], triggers: [], consumers: [] });
     }
     change({ key, signIn: null });
 }
@@ -71,6 +73,9 @@ const DEADLINE_MILLIS = 10_000;
 /** The one operation that carries a file, and has more time. */
 const UPLOAD = "ReadFile";
 const UPLOAD_DEADLINE_MILLIS = 120_000;
+/** A redrive waits for calls of the function, each of which may take 15 minutes. */
+const REDRIVE = "Triggers.RedriveTrigger";
+const REDRIVE_DEADLINE_MILLIS = 4 * 3_600_000;
 const BACKOFF_MILLIS_MAX = 15_000;
 const SETTLED_MILLIS_MAX = 30_000;
 const STREAM_OPERATIONS = new Set(["ListStreams", "DescribeStream", "GetShardIterator"]);
@@ -116,7 +121,7 @@ async function headersOf(target, body) {
 async function exchange(operation, body, signal) {
     const controller = new AbortController();
     const stop = () => controller.abort();
-    const millis = operation === UPLOAD ? UPLOAD_DEADLINE_MILLIS : DEADLINE_MILLIS;
+    const millis = { [UPLOAD]: UPLOAD_DEADLINE_MILLIS, [REDRIVE]: REDRIVE_DEADLINE_MILLIS }[operation] ?? DEADLINE_MILLIS;
     const timer = setTimeout(stop, millis);
     signal?.addEventListener("abort", stop);
     try {
@@ -368,6 +373,18 @@ export function watchTriggers(signal) {
 
 /** Whether a trigger is on, and its function does not take what it is called with or its table is deleted. */
 export const isFailing = (trigger) => trigger.enabled && trigger.lastResult.startsWith("PROBLEM");
+
+/** Keeps the consumers known, so that a loss is seen wherever one looks. */
+export function watchConsumers(signal) {
+    return poll(signal, 10_000, async () => {
+        const { consumers } = await call("Consumers.ListConsumers", {}, signal);
+        change({ consumers });
+    });
+}
+
+/** Whether a trigger or a consumer has lost or dropped records, and nobody has dismissed that. */
+export const hasLoss = ({ lostMillis, droppedMillis, gap, shards }) =>
+    lostMillis !== undefined || droppedMillis !== undefined || gap || shards.some((shard) => shard.gap);
 
 /** Whether a node is known not to answer. */
 export const isDown = (id) => state.cluster?.nodes.some(({ nodeId, alive }) => nodeId === id && !alive) ?? false;

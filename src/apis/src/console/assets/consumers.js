@@ -1,9 +1,10 @@
 // The consumers: who takes part in each, how far it has come, and whether it is about to lose records.
 
+import { backlogText, lossNotice } from "./backlog.js";
 import { call, poll } from "./cluster.js";
 import { confirmByName } from "./dialog.js";
 import {
-    badge, button, commandLine, dataTable, el, empty, facts, lag, link, moment, pageHead, plural, problem,
+    badge, button, commandLine, dataTable, duration, el, empty, facts, lag, link, moment, pageHead, plural, problem,
     count, partitionOf, tell, update,
 } from "./dom.js";
 import { openRewind } from "./rewind.js";
@@ -41,26 +42,36 @@ const memberName = ({ memberId }) => `…${String(memberId).slice(-5)}`;
 
 function consumerCard(consumer, refresh) {
     const { name, tableName: table } = consumer;
-    const remove = () => confirmByName(`Delete consumer ${name}`, name,
-        "This deletes the consumer and its position, and disconnects its members. The table and its stream are kept. "
+    const backlog = async () => {
+        const { consumers } = await call("Consumers.ListConsumers", { tableName: table, countRecords: true });
+        const now = consumers.find((other) => other.name === name) ?? consumer;
+        return backlogText([...now.shards, ...now.laterShards]);
+    };
+    const dismiss = async () => {
+        await call("Consumers.UpdateConsumer", { tableName: table, name, dismissLoss: true });
+        refresh();
+    };
+    const remove = async () => confirmByName(`Delete consumer ${name}`, name,
+        `${await backlog()} This deletes the consumer and its position, and disconnects its members. The table and its stream are kept. `
             + "This cannot be undone: a new consumer of the same name does not continue from this position.",
         "Delete the consumer", async () => {
             await call("Consumers.DeleteConsumer", { tableName: table, name });
             tell(`Consumer ${name} is deleted`);
             refresh();
         });
-    const rewind = () => openRewind(`Rewind consumer ${name}`, async (place, timestampMillis) => {
+    const rewind = async () => openRewind(`Rewind consumer ${name}`, async (place, timestampMillis) => {
         await call("Consumers.RewindConsumer", { tableName: table, name, start: `CONSUMER_START_${place}`, timestampMillis });
         tell(`Consumer ${name} is moved`, "ok");
         refresh();
-    });
+    }, { backlog: await backlog() });
     const shards = [...consumer.shards, ...consumer.laterShards];
     const heads = ["Partition", "Phase", "Read by", "Lag", "Records behind", "Acknowledged before"];
     return el("section.card", { "data-key": `${table}/${name}` },
         el("div.card-head", el("h2", name), el("span.grow"), button("Rewind", rewind, "small"), button("Delete", remove, "small quiet")),
+        lossNotice(consumer, dismiss),
         consumer.atRisk && el("div.notice.bad", { role: "alert" },
             consumer.gap ? "It has lost records: they were trimmed before it acknowledged them."
-                : "It lags by more than half of the stream's retention: it may soon lose records."),
+                : `It lags by more than half of the stream's retention. Its unread records are kept for ${duration(consumer.backlogMillis)}.`),
         facts(["Table", link(`#/tables/${table}`, table)], ["Started", consumer.start.replace("CONSUMER_START_", "")],
             ["Created", moment(consumer.createdMillis)],
             ["Members", consumer.members.length === 0 ? badge("nobody reads", "warn") : plural(consumer.members.length, "member")],

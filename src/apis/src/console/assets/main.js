@@ -1,7 +1,7 @@
 // The frame around the pages: which one is open, the keys, the theme, and the banner that says that the
 // node does not answer. A page gets `{root, signal, query, parts}`; the signal tells it that it was left.
 
-import { isFailing, listen, state, useKey, watchCluster, watchTriggers } from "./cluster.js";
+import { hasLoss, isFailing, listen, state, useKey, watchCluster, watchConsumers, watchTriggers } from "./cluster.js";
 import { badge, button, clockText, el, link, problem, setQuery, tell, tellError, update } from "./dom.js";
 import { overviewPage } from "./overview.js";
 
@@ -161,7 +161,8 @@ function nextTheme() {
 /** A dot for the health of the cluster. */
 function healthDot() {
     const has = (wanted) => state.cluster.health.findings.some(({ severity }) => severity === wanted);
-    const isTroubled = state.triggers.some((trigger) => isFailing(trigger) || trigger.hasFailures);
+    const isTroubled = state.triggers.some((trigger) => isFailing(trigger) || trigger.hasFailures)
+        || [...state.triggers, ...state.consumers].some(hasLoss);
     const kind = state.lost || has("CRITICAL") ? "bad" : has("WARNING") || isTroubled ? "warn" : "ok";
     const alive = state.cluster.nodes.filter((node) => node.alive).length;
     const title = { ok: "All nodes are well", warn: "The cluster needs attention", bad: "The cluster has a problem" }[kind];
@@ -206,5 +207,6 @@ const rest = [...PAGES.flatMap(({ all, one }) => [all, one]), NODES.one, () => i
 const readRest = () => {
     rest.forEach((load) => load?.().catch(() => {}));
     refreshTriggers = watchTriggers(new AbortController().signal);
+    watchConsumers(new AbortController().signal);
 };
 addEventListener("load", () => (globalThis.requestIdleCallback ?? setTimeout)(readRest));

@@ -1,6 +1,6 @@
 // The overview: whether the cluster is well, what it does now and did in the last hours, its nodes, and their scrubs.
 
-import { call, isFailing, listen, poll, state } from "./cluster.js";
+import { call, hasLoss, isFailing, listen, poll, state } from "./cluster.js";
 import {
     badge, button, bytes, commandLine, count, dataTable, duration, el, empty, facts, link, pageHead, plural, problem, rate,
     prose, tellError, update,
@@ -34,8 +34,16 @@ function findings(cluster, sample) {
     return found;
 }
 
+/** Readers that have lost records. They stay here until somebody dismisses the loss. */
+const losses = () => [
+    ...state.triggers.filter(hasLoss).map(({ triggerId, name, target, tableName }) =>
+        [`A trigger of ${tableName} has lost records: `, link(`#/triggers/${triggerId}`, name || target)]),
+    ...state.consumers.filter(hasLoss).map(({ name, tableName }) =>
+        [`A consumer of ${tableName} has lost records: `, link("#/consumers", name)]),
+].map((text) => ["bad", text]);
+
 function health(cluster, sample) {
-    const found = findings(cluster, sample);
+    const found = [...findings(cluster, sample), ...losses()];
     if (found.length === 0) {
         const nodes = cluster.nodes.length;
         return el("p.status.ok", nodes === 1 ? "Healthy: the node answers." : `Healthy: all ${nodes} nodes answer.`);

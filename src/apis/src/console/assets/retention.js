@@ -11,7 +11,6 @@ import { duration, el, moment, tell } from "./dom.js";
  * @property {string[]} consumers
  * @property {string[]} triggerIds
  * @property {boolean} complete
- * @property {number} existingRetentionMs
  */
 
 const HOUR_MS = 3600000;
@@ -58,10 +57,8 @@ export function changeRetention(tableName, presentMs, onDone) {
     hours.value = `${presentMs / HOUR_MS}`;
     /** @param {number} retentionMs */
     const apply = async (retentionMs) => {
-        const { existingRetentionMs: existingMs } = await update(tableName, retentionMs, false);
-        const exception =
-            existingMs < retentionMs ? `; those that exist now may be trimmed after ${duration(existingMs)}` : "";
-        tell(`The records of ${tableName} are kept for ${duration(retentionMs)}${exception}`, "ok");
+        await update(tableName, retentionMs, false);
+        tell(`The records of ${tableName} are kept for ${duration(retentionMs)}`, "ok");
         onDone();
     };
     openForm(

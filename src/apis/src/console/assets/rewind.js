@@ -14,9 +14,10 @@ const SNAPSHOT = ["SNAPSHOT", "The items that the table has, then all later chan
 /**
  * @param {string} title
  * @param {(place: string, ms?: number) => Promise<unknown>} rewind
- * @param {{offersSnapshot?: boolean}} options Only a trigger can be moved to a snapshot.
+ * @param {{offersSnapshot?: boolean, backlog?: string}} options Only a trigger can be moved to a snapshot. `backlog` names the
+ *     unread records.
  */
-export function openRewind(title, rewind, { offersSnapshot = false } = {}) {
+export function openRewind(title, rewind, { offersSnapshot = false, backlog = "" } = {}) {
     const place = select("rewind-to", offersSnapshot ? [...PLACES, SNAPSHOT] : PLACES);
     const time = timeInput("rewind-time", { required: true });
     const timeField = field("Since", time.element, "In your time zone. Records that are trimmed do not come again.");
@@ -29,6 +30,7 @@ export function openRewind(title, rewind, { offersSnapshot = false } = {}) {
     const fields = [
         field("Continue with", place),
         timeField,
+        backlog && el("p.caution", backlog),
         el("p.muted", "Moving back delivers records a second time. Moving forward skips records."),
         el("p.muted", "No record is deleted: you can move back again while the stream still has the records."),
     ];

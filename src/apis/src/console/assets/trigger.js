@@ -1,34 +1,37 @@
 // One trigger: what it does, how far it has come, what went wrong, and the records that were given up.
 
+import { backlogText, lossNotice } from "./backlog.js";
 import { call, isFailing, poll } from "./cluster.js";
 import { confirm } from "./dialog.js";
 import {
     badge, button, count, dataTable, duration, el, facts, lag, link, moment, pageHead, plural, problem, rate, partitionOf,
-    tell, update,
+    update,
 } from "./dom.js";
+import { failuresCard } from "./failures.js";
 import { toNumbers, write } from "./json.js";
 import { openRewind } from "./rewind.js";
 import { changeTrigger, copyProgress, lagBadge, resultBadge, stateBadge, TABLE_DESTINATION, testTrigger } from "./triggers.js";
-import { keyText } from "./value.js";
 
 const EVERY_MILLIS = 1500;
-const FAILURES = 100;
 const none = (value) => (value === -1 ? "no limit" : count(value));
 
 /** Where records go that are given up: a table that can be looked into, or an address. */
 function destination(text) {
+    if (text === "none") {
+        return "nowhere: they are dropped";
+    }
     const table = text.startsWith(TABLE_DESTINATION) && text.slice(TABLE_DESTINATION.length);
     return table ? ["table ", link(`#/tables/${table}`, table)] : el("span.mono", text);
 }
 
 function settingsFacts(trigger) {
-    const { settings, headerNames, createdMillis: created, lostMillis: lost, tableName: table, streamArn: arn } = trigger;
+    const { settings, headerNames, createdMillis: created, tableName: table, streamArn: arn } = trigger;
     return facts(
         // A table of the same name may exist, but it is not this trigger's.
         ["Table", trigger.tableDeleted ? `${table} (deleted)` : link(`#/tables/${table}`, table)],
         arn && ["Only the stream", el("span.mono", arn.split("/").at(-1))],
         ["Created", moment(created)], ["Batch size", count(settings.batchSize)],
-        lost && ["Lost records at", moment(lost)],
+        ["Unread records are kept", duration(trigger.backlogMillis)],
         ["Batching window", duration(settings.maximumBatchingWindowMillis)],
         ["Retries", none(settings.maximumRetryAttempts)],
         settings.maximumRetryAttempts !== -1 && ["Outage", el("span",
@@ -93,50 +96,16 @@ function callLine({ atMillis, tookMicros, records, payload, status, answer, erro
 const callsCard = (calls) => el("section.card", el("h2", "Last calls"),
     calls.length > 0 ? el("div", calls.map(callLine)) : el("p.muted", "None since the nodes started."));
 
-const rewind = (triggerId, onDone) => openRewind("Rewind the trigger", async (place, startingTimestampMillis) => {
+const backlogOf = async (triggerId) => backlogText((await call("Triggers.GetTrigger", { triggerId, countRecords: true })).shards);
+
+const rewind = async (triggerId, onDone) => openRewind("Rewind the trigger", async (place, startingTimestampMillis) => {
     await call("Triggers.RewindTrigger", { triggerId, startingPosition: `STARTING_POSITION_${place}`, startingTimestampMillis });
     onDone();
-}, { offersSnapshot: true });
+}, { offersSnapshot: true, backlog: await backlogOf(triggerId) });
 
 const deletedTableNotice = ({ tableName }) => el("div.notice.bad", { role: "alert", "data-key": "table-deleted" },
     `The table of this trigger is deleted. The trigger gets no new changes, also not from a new table named ${tableName}. `,
     "Create a new trigger for such a table.");
-
-function failureRow(failure) {
-    const record = JSON.parse(failure.record);
-    const { eventName, dynamodb, keys } = record;
-    const key = dynamodb ? keyText(dynamodb.Keys) : Object.values(keys).join(" · ");
-    return {
-        key: failure.failureId,
-        cells: [
-            el("details", el("summary", badge(eventName.toLowerCase()), " ", el("strong", key)),
-                el("pre", JSON.stringify(record, null, 2))),
-            moment(Date.parse(failure.failedAt)), failure.condition, failure.attempts, failure.error || "–",
-        ],
-    };
-}
-
-async function redrive(id, onDone) {
-    const done = await call("Triggers.RedriveTrigger", { triggerId: id, limit: FAILURES });
-    const failed = done.failed > 0 ? `, ${count(done.failed)} failed again: ${done.error}` : "";
-    tell(`${plural(done.redriven, "record")} delivered${failed}`, done.failed > 0 ? "bad" : "ok");
-    onDone();
-}
-
-async function failuresCard(trigger, signal, onDone) {
-    if (!trigger.settings.onFailure.startsWith(TABLE_DESTINATION)) {
-        return null;
-    }
-    const { failures, lastFailureId: last } =
-        await call("Triggers.ListFailures", { triggerId: trigger.triggerId, limit: FAILURES }, signal);
-    const heads = ["Record", "Given up", "Why", { text: "Calls", class: "num" }, { text: "Error", class: "prose" }];
-    const title = `${last ? `${count(failures.length)} records or more` : plural(failures.length, "record")} given up`;
-    return el("section.card", el("div.card-head", el("h2", title), el("span.grow"),
-        failures.length > 0 && button("Deliver again", () => redrive(trigger.triggerId, onDone), "primary small",
-            { "data-key": "redrive" })),
-    failures.length === 0 ? el("p.muted", "Nothing was given up.")
-        : dataTable("Records that were given up", heads, failures.map(failureRow)));
-}
 
 export function triggerPage({ root, signal, parts: [id] }) {
     const [head, calls, shards, failures] = [0, 1, 2, 3].map(() => el("div"));
@@ -145,7 +114,7 @@ export function triggerPage({ root, signal, parts: [id] }) {
         + "The table, its stream and the table of failed records are kept. Only a new trigger with the same name or function, "
         + "and the same table of failed records, can deliver these records again. "
         + "This cannot be undone. To stop deliveries and keep the position, pause the trigger instead.";
-    const remove = () => confirm("Delete the trigger", text, "Delete the trigger", async () => {
+    const remove = async () => confirm("Delete the trigger", `${await backlogOf(id)} ${text}`, "Delete the trigger", async () => {
         await call("Triggers.DeleteTrigger", { triggerId: id });
         location.hash = "#/triggers";
     });
@@ -153,6 +122,11 @@ export function triggerPage({ root, signal, parts: [id] }) {
         await call("Triggers.UpdateTrigger", { triggerId: id, enabled });
         refresh();
     };
+    const dismiss = async () => {
+        await call("Triggers.DismissTriggerLoss", { triggerId: id });
+        refresh();
+    };
+    const drawFailures = failuresCard(id, signal, () => refresh());
     const draw = (trigger) => {
         const isOn = trigger.enabled;
         const copy = copyProgress(trigger);
@@ -166,7 +140,7 @@ export function triggerPage({ root, signal, parts: [id] }) {
                 button("Change", () => changeTrigger(trigger, refresh), "", { "data-key": `change-${trigger.updatedMillis}` }),
                 button("Rewind", () => rewind(id, refresh), "", { "data-key": "rewind" }),
                 button("Delete", remove, "quiet", { "data-key": "delete" })]),
-        trigger.tableDeleted && deletedTableNotice(trigger));
+        trigger.tableDeleted && deletedTableNotice(trigger), lossNotice(trigger, dismiss));
         update(shards, shardsCard(trigger));
     };
     const refresh = poll(signal, EVERY_MILLIS, async () => {
@@ -176,6 +150,6 @@ export function triggerPage({ root, signal, parts: [id] }) {
         if (!calls.querySelector("details[open]")) { // what somebody reads stays
             update(calls, callsCard(last.calls));
         }
-        update(failures, await failuresCard(trigger, signal, () => refresh()));
+        update(failures, trigger.settings.onFailure.startsWith(TABLE_DESTINATION) ? await drawFailures() : null);
     }, (error) => update(failures, problem(error)));
 }

@@ -1,6 +1,6 @@
 // The triggers, and the form that makes and changes one.
 
-import { call, isFailing, listTables, poll, settled } from "./cluster.js";
+import { call, hasLoss, isFailing, listTables, poll, settled } from "./cluster.js";
 import { checkbox, field, input, openForm, select } from "./dialog.js";
 import {
     badge, button, commandLine, dataTable, el, empty, lag, link, pageHead, plural, problem, tell, tellError, update,
@@ -10,8 +10,11 @@ const EVERY_MILLIS = 2000;
 /** What the name of a table begins with where records go that are given up. */
 export const TABLE_DESTINATION = "table:";
 const GIVEN_UP = [
-    ["none", "Are dropped"], ["table", "Are kept in a table, to be delivered again"], ["address", "Are sent to an address"],
+    ["implied", "Are kept in the default table of failures"], ["table", "Are kept in another table"],
+    ["address", "Are sent to an address"], ["none", "Are dropped"],
 ];
+/** What the name of the default table of failures ends with. The node creates it, with the policy of the trigger's table. */
+const IMPLIED_SUFFIX = "-trigger-failures";
 const FAILURES_KEY = [["TriggerId", "HASH"], ["FailureId", "RANGE"]];
 const STARTS = [
     ["LATEST", "New changes only"],
@@ -64,6 +67,9 @@ export function resultBadge(trigger) {
     if (isFailing(trigger)) {
         return el("span.badge.bad", { title: result }, result.replace(/^PROBLEM: /, "").slice(0, 80));
     }
+    if (hasLoss(trigger)) {
+        return badge("has lost records", "bad");
+    }
     if (trigger.hasFailures !== false) {
         return badge(trigger.hasFailures ? "records given up wait" : "its failures cannot be read", "warn");
     }
@@ -82,15 +88,15 @@ const none = (create) => empty("There is no trigger yet",
 const hiddenPartHint = (address) => address.includes(HIDDEN_PART)
     && " Its tokens are hidden, and are kept if you leave the address as it is. To change it, type the whole address.";
 
-/** Where records go that are given up: nowhere, into a table, or to an address. */
+/** Where records go that are given up: into a table, to an address, or nowhere. */
 function onFailureFields(chosen = "") {
     const isTable = chosen.startsWith(TABLE_DESTINATION);
-    const kind = select("on-failure", GIVEN_UP, isTable ? "table" : chosen && "address");
+    const kind = select("on-failure", GIVEN_UP, isTable ? "table" : { "": "implied", none: "none" }[chosen] ?? "address");
     const table = input("on-failure-table", {
         required: true, value: isTable ? chosen.slice(TABLE_DESTINATION.length) : "failures",
     });
     const address = input("on-failure-address", {
-        required: true, type: "url", value: isTable ? "" : chosen, placeholder: "http://localhost:8080/failures",
+        required: true, type: "url", value: kind.value === "address" ? chosen : "", placeholder: "http://localhost:8080/failures",
     });
     const places = {
         table: [table, field("Table of failures", table, "It is created if it does not exist.")],
@@ -104,13 +110,13 @@ function onFailureFields(chosen = "") {
     choose();
     return {
         elements: [field("Records that are given up", kind), Object.values(places).map(([, element]) => element)],
-        read: () => ({ none: "", table: TABLE_DESTINATION + table.value.trim(), address: address.value.trim() })[kind.value],
+        read: () => ({ implied: "", none: "none", table: TABLE_DESTINATION + table.value.trim(), address: address.value.trim() })[kind.value],
     };
 }
 
 /** Makes the table where records are kept that are given up, if it is not there. */
-async function makeFailuresTable({ onFailure: destination }) {
-    if (!destination.startsWith(TABLE_DESTINATION)) {
+async function makeFailuresTable(source, { onFailure: destination }) {
+    if (!destination.startsWith(TABLE_DESTINATION) || destination === TABLE_DESTINATION + source + IMPLIED_SUFFIX) {
         return;
     }
     const name = destination.slice(TABLE_DESTINATION.length);
@@ -176,7 +182,7 @@ function settingsFields(settings = {}, hasCertificate = false) {
     const bisect = checkbox("bisect", "Try failed batches again in halves", settings.bisectBatchOnFunctionError,
         "a record that fails does not hold up the others");
     const report = checkbox("report", "The answer says which records failed", settings.reportBatchItemFailures,
-        "batchItemFailures");
+        "any answer but a list of batchItemFailures then fails the batch");
     const filters = el("textarea.mono", { id: "filters", rows: 3, spellcheck: "false" });
     filters.value = (settings.filters?.patterns ?? []).join("\n");
     const secret = input("secret", { type: "password", autocomplete: "new-password", maxlength: 256 });
@@ -222,7 +228,7 @@ async function createTrigger(chosen, onDone) {
         wide: true,
         run: async () => {
             const values = settings.read();
-            await makeFailuresTable(values);
+            await makeFailuresTable(table.value, values);
             const { triggerId } = await call("Triggers.CreateTrigger", {
                 tableName: table.value, target: target.value, settings: values, name: name.value.trim(),
                 startingPosition: `STARTING_POSITION_${start.value}`,
@@ -264,7 +270,7 @@ export function changeTrigger(trigger, onDone) {
                     + "Nothing is saved yet: save again to use your values.");
             }
             if (changes.length > 0) {
-                await makeFailuresTable(values);
+                await makeFailuresTable(trigger.tableName, values);
                 const { target: changed, ...rest } = Object.fromEntries(changes);
                 await call("Triggers.UpdateTrigger", { triggerId, target: changed, settings: rest });
             }
