@@ -147,6 +147,8 @@ pub struct TableStory {
     pub retention_ms: u64,
     /// The change of that, if one was asked for.
     pub retention_change: Option<RetentionChange>,
+    /// How long it keeps the unread records of functions and consumers, ms; `None`: the default for its retention.
+    pub backlog_ms: Option<u64>,
 }
 
 /// A stream of a table, from when it was turned on to when it was turned off.

@@ -43,10 +43,30 @@ struct Log {
     /// Oldest first.
     shards: Vec<Shard>,
     seal: Option<Seal>,
-    /// Each index up to which it was trimmed, and when; rising.
-    trims: Vec<(u64, Micros)>,
+    /// Where its stream ended for readers that are not registered.
+    trims: Horizons,
+    /// Where it ended for all readers.
+    removals: Horizons,
     /// The term of each entry with changes, also outside of shards, by its index.
     changes: BTreeMap<u64, u64>,
+}
+
+/// Each index up to which a horizon has moved, and when; rising.
+#[derive(Default)]
+struct Horizons(Vec<(u64, Micros)>);
+
+impl Horizons {
+    fn advance(&mut self, to: u64, now: Micros) {
+        if self.0.last().is_none_or(|(last, _)| *last < to) {
+            self.0.push((to, now));
+        }
+    }
+
+    /// When the horizon passed an entry; `NEVER`: it has not.
+    fn passed(&self, index: u64) -> Micros {
+        let step = self.0.get(self.0.partition_point(|(to, _)| *to < index));
+        step.map_or(NEVER, |(_, at)| *at)
+    }
 }
 
 struct Seal {
@@ -117,7 +137,8 @@ impl Oracle {
             newest_stream_ms: parent.map_or(0, |(log, _)| log.newest_stream_ms),
             shards: first.into_iter().collect(),
             seal: None,
-            trims: Vec::new(),
+            trims: Horizons::default(),
+            removals: Horizons::default(),
             changes: BTreeMap::new(),
         }
     }
@@ -133,16 +154,16 @@ impl Oracle {
         self.logs.get(&group)?.changes.keys().next().copied()
     }
 
-    /// When an entry was trimmed; `NEVER`: it was not.
-    pub fn trimmed_at(&self, group: GroupId, index: u64) -> Micros {
-        self.logs.get(&group).map_or(NEVER, |log| log.trimmed_at(index))
+    /// When an entry was trimmed for all readers; `NEVER`: it was not.
+    pub fn removed_at(&self, group: GroupId, index: u64) -> Micros {
+        self.logs.get(&group).map_or(NEVER, |log| log.removals.passed(index))
     }
 
     /// When the first and the last record were trimmed, if any was.
     pub fn trims(&self) -> Option<(Micros, Micros)> {
         let times = self.logs.values().flat_map(|log| {
             let records = log.shards.iter().flat_map(|shard| &shard.changes);
-            records.map(|record| log.trimmed_at(record.cursor.index)).filter(|at| *at != NEVER)
+            records.map(|record| log.trims.passed(record.cursor.index)).filter(|at| *at != NEVER)
         });
         times.clone().min().zip(times.max())
     }
@@ -159,8 +180,12 @@ impl Oracle {
             for shard in log.shards.iter().filter(|shard| shard.stream_ms == stream.stream_ms) {
                 let story = shard.story(stream);
                 for (record, committed) in story.records.iter().zip(&shard.changes) {
-                    let trimmed = log.trimmed_at(committed.cursor.index);
-                    lifetimes.insert(record.event_id.clone(), Lifetime { committed: committed.at, trimmed });
+                    let trimmed = log.trims.passed(committed.cursor.index);
+                    let removed = log.removals.passed(committed.cursor.index);
+                    lifetimes.insert(
+                        record.event_id.clone(),
+                        Lifetime { committed: committed.at, trimmed, removed },
+                    );
                 }
                 stories.push(story);
             }
@@ -226,16 +251,13 @@ impl Log {
                 let ranges = range.cut(cuts).expect("the cuts lie in the partition");
                 self.seal = Some(Seal { ranges, now_ms, index });
             }
-            Control::Trim { index: to, .. } if self.trims.last().is_none_or(|(last, _)| *last < to) => {
-                self.trims.push((to, now));
+            Control::Trim { index: to, .. } => {
+                self.trims.advance(to, now);
+                self.removals.advance(to, now);
             }
+            Control::Expire(expiry) => self.trims.advance(expiry.index, now),
             _ => {}
         }
-    }
-
-    fn trimmed_at(&self, index: u64) -> Micros {
-        let trim = self.trims.get(self.trims.partition_point(|(to, _)| *to < index));
-        trim.map_or(NEVER, |(_, at)| *at)
     }
 }
 
@@ -359,6 +381,6 @@ mod tests {
             (id(200, 3), Some(id(100, 1)), false),
         ];
         assert_eq!(lineage, expected);
-        assert_eq!([2, 3].map(|index| oracle.logs[&GroupId(1)].trimmed_at(index)), [3, NEVER]);
+        assert_eq!([2, 3].map(|index| oracle.removed_at(GroupId(1), index)), [3, NEVER]);
     }
 }

@@ -337,6 +337,9 @@ pub struct Plan {
     /// The age at which shards roll over, ms; 0: never.
     #[serde(default)]
     pub rollover_ms: u64,
+    /// How much longer than their retention tables keep the unread records of functions and consumers, ms; `None`: the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog_extra_ms: Option<u64>,
     /// The time between two scrubs, ms; 0: the default, which is longer than any run.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub scrub_ms: u64,
@@ -402,7 +405,7 @@ impl Plan {
             Scenario::Retention => plan.with_growth(40).with_lineage(80).with_usual_rollovers(),
             _ => plan.with_growth(40).with_lineage(60),
         };
-        let plan = plan.with_new_retention();
+        let plan = plan.with_new_retention().with_backlogs();
         match scenario {
             Scenario::Trimming => plan.with_quick_storage().with_item_store_faults(25).with_blows_at_trims(),
             Scenario::Short
@@ -451,6 +454,7 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
+            backlog_extra_ms: None,
             scrub_ms: 0,
             falsifies: None,
             archive: None,

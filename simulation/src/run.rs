@@ -264,7 +264,7 @@ impl Run {
             }
             self.consult_oracle();
             let has_records =
-                self.shared.history(|history| history.lifetimes.values().any(|life| life.trimmed == NEVER));
+                self.shared.history(|history| history.lifetimes.values().any(|life| life.removed == NEVER));
             if !has_records && !has_leftovers {
                 self.marks.hit("path: all records were trimmed and erased");
                 return Ok(());
@@ -455,7 +455,7 @@ fn mark_paths(history: &History, marks: &mut Marks) {
     let changes = history.tables.iter().filter_map(|table| table.retention_change);
     for change in changes.filter(|change| change.answered != NEVER) {
         marks.hit("path: a retention was changed");
-        marks.add("path: a retention began to need the archive", change.local_only_ms.is_some().into());
+        marks.add("path: a retention began to need the archive", change.begins_archive.into());
     }
     let count = |is_it: fn(&SessionEvent) -> bool| {
         let events = history.sessions.iter().flat_map(|session| &session.events);

@@ -54,6 +54,21 @@ fn records_expire_and_are_erased_in_time_although_a_leader_loses_power_during_a_
 }
 
 #[test]
+fn a_function_that_is_down_for_longer_than_the_retention_gets_every_record() {
+    let Some(outcome) = simulate("backlog.json") else { return };
+    assert_exercised(
+        &outcome,
+        &[
+            "fault: power_loss",
+            "path: a record was delivered after its retention",
+            "path: a trimmed place was refused",
+            "path: all records were trimmed and erased",
+            "invariant: delivered",
+        ],
+    );
+}
+
+#[test]
 fn readers_get_every_record_in_order_across_a_split_and_a_network_partition() {
     let Some(outcome) = simulate("split.json") else { return };
     assert_exercised(

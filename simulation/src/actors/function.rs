@@ -29,7 +29,7 @@ use super::{
 use crate::{
     actors::stage::{Shared, Stage, now, table_name},
     entropy::Random,
-    history::{Key, LagReport, Loss, Notice, Receipt, Received, Receiver},
+    history::{Key, LagReport, Loss, Micros, Notice, Receipt, Received, Receiver},
     plan::{CLIENT_HOSTS, FunctionPlan, Habits},
     world::{client_host, machine::lock},
 };
@@ -47,6 +47,8 @@ struct Function {
     /// Its index in `History::receivers`.
     receiver: usize,
     random: Mutex<Random>,
+    /// When its first outage ends.
+    up_at: Micros,
 }
 
 /// How it answers a call.
@@ -77,7 +79,9 @@ pub async fn serve(mut cast: Cast, plan: FunctionPlan) {
         history.receivers.len() - 1
     });
     let random = Mutex::new(Random::new(cast.random.next(), "function"));
-    let function = Function { shared: cast.shared.clone(), plan: plan.clone(), table, receiver, random };
+    let up_at = now() + plan.down_ms * 1_000;
+    let function =
+        Function { shared: cast.shared.clone(), plan: plan.clone(), table, receiver, random, up_at };
     let router = Router::new()
         .route("/function", post(called))
         .route("/lost", post(given_up))
@@ -263,6 +267,9 @@ async fn called(
     body: Bytes,
 ) -> (StatusCode, String) {
     let at = now();
+    if at < function.up_at && function.shared.stage() == Stage::Acting {
+        return (StatusCode::BAD_GATEWAY, String::new());
+    }
     let event: Value = serde_json::from_slice(&body).expect("an event is JSON");
     let records = received(function.table, &event);
     let count = records.len();

@@ -13,8 +13,8 @@ pub async fn change_retention(mut cast: Cast, after_ms: u64, retention_ms: u64) 
     tokio::time::sleep(Duration::from_millis(after_ms)).await;
     let client = cast.shared.client(cast.seed);
     let table = cast.table;
-    let local_only_ms = cast.shared.plan().local_only_ms(table, retention_ms);
-    let mut change = RetentionChange { asked: now(), answered: NEVER, retention_ms, local_only_ms };
+    let begins_archive = cast.shared.plan().begins_archive(table, retention_ms);
+    let mut change = RetentionChange { asked: now(), answered: NEVER, retention_ms, begins_archive };
     while change.answered == NEVER && cast.goes_on() {
         cast.shared.history(|history| history.tables[table].retention_change = Some(change));
         let changed =

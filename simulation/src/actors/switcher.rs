@@ -70,6 +70,16 @@ pub async fn create_tables(shared: &Shared) {
             .await
             .expect("nothing is wrong yet");
         shared.history(|history| history.slowest_creation = history.slowest_creation.max(now() - asked));
+        let backlog_ms = shared.plan().backlog_ms(number);
+        if let Some(backlog) = backlog_ms.map(Duration::from_millis) {
+            let retention = Duration::from_millis(plan.retention_ms);
+            while let Err(error) =
+                client.update_retention_and_backlog(&table.name, retention, Some(backlog), false).await
+            {
+                tracing::info!(%error, "a backlog is not set yet");
+                tokio::time::sleep(Duration::from_millis(shared.plan().heartbeat_ms)).await;
+            }
+        }
         let arn = made.latest_stream_arn.clone();
         let streams = plan.view.zip(arn).map(|(view, arn)| stream_of(arn, view, (0, 0)));
         shared.note_table(TableStory {
@@ -78,6 +88,7 @@ pub async fn create_tables(shared: &Shared) {
             items: Default::default(),
             retention_ms: plan.retention_ms,
             retention_change: None,
+            backlog_ms,
         });
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Micros, NEVER, TableStory};
 
+const DAY: Micros = 24 * 3_600_000_000;
+
 /// A change of a table's retention. It took effect between `asked` and `answered`.
 #[derive(Clone, Copy, Debug)]
 pub struct RetentionChange {
@@ -11,8 +13,8 @@ pub struct RetentionChange {
     /// `NEVER`: it may have taken effect, or not.
     pub answered: Micros,
     pub retention_ms: u64,
-    /// If the table first needs the archive with it: how long earlier records are kept for certain, ms.
-    pub local_only_ms: Option<u64>,
+    /// Whether the table first needs the archive with it.
+    pub begins_archive: bool,
 }
 
 /// A retention, and when it held.
@@ -45,14 +47,21 @@ impl TableStory {
 
     /// The earliest time at which a record may be trimmed. `slack`: by how much its age may be overestimated.
     pub fn kept_until(&self, made: Micros, slack: Micros) -> Micros {
-        let earlier = self.retention_change.filter(|change| made.saturating_sub(slack) < change.answered);
-        let local_only = earlier.and_then(|change| Some((change.asked, change.local_only_ms? * 1_000)));
-        let due = |period: Period| {
-            let limit = local_only.filter(|(from, _)| period.from == *from).map_or(NEVER, |(_, limit)| limit);
-            let due = (made + period.retention.min(limit)).saturating_sub(slack).max(period.from);
-            (due <= period.until).then_some(due)
-        };
-        self.possible_retentions().into_iter().filter_map(due).min().unwrap_or(NEVER)
+        first_end(self.possible_retentions(), made, slack)
+    }
+
+    /// The same for a record that a function or a consumer has not read.
+    pub fn kept_unread_until(&self, made: Micros, slack: Micros) -> Micros {
+        first_end(self.as_backlogs(self.possible_retentions()), made, slack)
+    }
+
+    /// The same periods, each with the time for which unread records are kept: a week, unless the retention is shortened.
+    pub fn as_backlogs(&self, mut periods: Vec<Period>) -> Vec<Period> {
+        for Period { retention, .. } in &mut periods {
+            let default = if *retention < DAY { *retention } else { 7 * DAY };
+            *retention = self.backlog_ms.map_or(default, |ms| ms * 1_000).max(*retention);
+        }
+        periods
     }
 
     /// `bounds` gives the end of the first period and the start of the second.
@@ -63,4 +72,13 @@ impl TableStory {
             self.retention_change.map(|it| Period { from, until: NEVER, retention: it.retention_ms * 1_000 });
         [first].into_iter().chain(second).filter(|it| it.retention > 0 && it.from != NEVER).collect()
     }
+}
+
+/// The earliest time at which a record is too old by one of the periods.
+fn first_end(periods: Vec<Period>, made: Micros, slack: Micros) -> Micros {
+    let due = |period: Period| {
+        let due = (made + period.retention).saturating_sub(slack).max(period.from);
+        (due <= period.until).then_some(due)
+    };
+    periods.into_iter().filter_map(due).min().unwrap_or(NEVER)
 }

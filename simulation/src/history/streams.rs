@@ -12,8 +12,10 @@ use crate::verdict::Records;
 pub struct Lifetime {
     /// When the first replica applied it.
     pub committed: Micros,
-    /// When the first replica trimmed it; `NEVER`: none has.
+    /// When the first replica trimmed it for the readers that are not registered; `NEVER`: none has.
     pub trimmed: Micros,
+    /// When the first replica trimmed it for triggers and consumers, too. Never before `trimmed`.
+    pub removed: Micros,
 }
 
 /// A stream as the cluster showed it once the faults were over.
@@ -127,12 +129,22 @@ impl History {
 
     /// When a record came and went. One that the oracle has not dated was always there.
     pub fn lifetime(&self, record: &Record) -> Lifetime {
-        self.lifetimes.get(&record.event_id).copied().unwrap_or(Lifetime { committed: 0, trimmed: NEVER })
+        self.lifetimes.get(&record.event_id).copied().unwrap_or(Lifetime {
+            committed: 0,
+            trimmed: NEVER,
+            removed: NEVER,
+        })
     }
 
     /// Whether a record had been trimmed at a time.
     pub fn is_trimmed(&self, record: &Record, at: Micros) -> bool {
         let trimmed = self.lifetime(record).trimmed;
         trimmed != NEVER && trimmed <= at
+    }
+
+    /// Whether a record had been trimmed for triggers and consumers at a time.
+    pub fn is_removed(&self, record: &Record, at: Micros) -> bool {
+        let removed = self.lifetime(record).removed;
+        removed != NEVER && removed <= at
     }
 }

@@ -53,7 +53,7 @@ fn is_gone(history: &History, receiver: &Receiver, received: &Received, at: Micr
     let mut records = streams.flat_map(|stream| &stream.shards).flat_map(|shard| &shard.records);
     let record = records.find(|record| record.sequence_number == received.number);
     given_up.any(|receipt| receipt.records.contains(received))
-        || record.is_some_and(|record| history.is_trimmed(record, at))
+        || record.is_some_and(|record| history.is_removed(record, at))
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ fn notices_after_trim<'a>(
     place: Place,
     until: Micros,
 ) -> impl Iterator<Item = (Micros, &'a Notice)> + use<'a> {
-    let times = history.lifetime(place.record).trimmed..=until;
+    let times = history.lifetime(place.record).removed..=until;
     receiver
         .losses
         .iter()

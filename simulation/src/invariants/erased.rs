@@ -118,13 +118,13 @@ impl Erasing {
     fn first_death(&self, oracle: &Oracle, frame: &Frame) -> Option<Death> {
         let Frame { group, term, .. } = *frame;
         let index = oracle.first_change(group, term, frame.indexes.clone())?;
-        let at = oracle.trimmed_at(group, index).min(self.removed_at(group));
+        let at = oracle.removed_at(group, index).min(self.removed_at(group));
         (at != NEVER).then_some(Death { group, index, at })
     }
 
     fn has_dead_changes(&self, oracle: &Oracle, group: GroupId) -> bool {
         let Some(index) = oracle.oldest_change(group) else { return false };
-        oracle.trimmed_at(group, index).min(self.removed_at(group)) != NEVER
+        oracle.removed_at(group, index).min(self.removed_at(group)) != NEVER
     }
 }
 

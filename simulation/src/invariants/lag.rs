@@ -62,10 +62,10 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
 /// How a report hides a record that the receiver lacks.
 fn flattery(history: &History, receiver: &Receiver, report: &LagReport, place: Place) -> Option<String> {
     let record = place.record;
-    if history.is_trimmed(record, report.answered) {
+    if history.is_removed(record, report.answered) {
         let is_told = delivered::is_told_of_loss(history, receiver, place, report.answered);
         // Followers learn of a trim with the next heartbeat.
-        let is_known = history.is_trimmed(record, report.asked.saturating_sub(history.heartbeat * 5));
+        let is_known = history.is_removed(record, report.asked.saturating_sub(history.heartbeat * 5));
         return (is_known && !is_told).then(|| "no loss was reported".to_owned());
     }
     let clocks_ms = (2 * history.clocks_set + history.clocks_ran) / 1_000 + CLOCKS_MS;

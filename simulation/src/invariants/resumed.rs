@@ -250,7 +250,9 @@ mod tests {
         let mut history = history(BOTH);
         history.versions(&[1, 2, 3].map(|number| Some(item(number))));
         for committed in [10, 20, 30] {
-            history.lifetimes.insert(format!("e{committed}"), Lifetime { committed, trimmed: NEVER });
+            history
+                .lifetimes
+                .insert(format!("e{committed}"), Lifetime { committed, trimmed: NEVER, removed: NEVER });
         }
         let records = history.records().split_off(2);
         let child = ShardStory {
@@ -302,7 +304,7 @@ mod tests {
         let mut history = session(Began::Horizon, vec![got(10), got(20), SessionEvent::Refused(after(20))]);
         (0..2).for_each(|index| history.trim(index, 50));
         fails(check, NAME, &history, "has lost nothing");
-        history.lifetimes.insert("e30".to_owned(), Lifetime { committed: 30, trimmed: 50 });
+        history.lifetimes.insert("e30".to_owned(), Lifetime { committed: 30, trimmed: 50, removed: 50 });
         passes(check, NAME, &history);
     }
 

@@ -6,8 +6,10 @@
 //! go early only by as much as clocks were *set* in the run. Drift is no excuse, since nodes measure their clock
 //! offsets all the time.
 //!
-//! A new retention holds from the moment at which its change is acknowledged. Triggers go by it, too, when they give up
-//! records as too old. One that first needs the archive holds only for later records.
+//! A new retention holds from the moment at which its change is acknowledged. It also holds for the records that exist.
+//!
+//! For functions and consumers, the same two bounds hold with the table's *backlog* in place of its retention: a record that one
+//! of them has not got is neither trimmed for it nor given up as too old before that age, and no record stays much longer.
 //!
 //! Records stay longer only while trimming pauses for a reason that `docs/guarantees.md` gives (`pauses`). Otherwise a record
 //! goes with the trimmer's next look, whose interval is a twentieth of the retention. A replica that is cut off may still show
@@ -22,7 +24,7 @@ use std::{
 
 use watertable_client::SequenceNumber;
 
-use super::{chain, judge};
+use super::{chain, delivered, judge};
 use crate::{
     history::{
         EPOCH_MS, Found, Glance, History, Lifetime, Micros, NEVER, Period, Place, Receiver, ShardStory,
@@ -63,23 +65,33 @@ type Records = BTreeMap<SequenceNumber, Known>;
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     let known = known(history);
-    let (mut refused, mut overdue) = (0, 0);
+    let (mut refused, mut overdue, mut outlived) = (0, 0, 0);
     let verdict = judge("retention", marks, |judged| {
         for (number, table) in history.tables.iter().enumerate() {
             let has_trigger = history.receivers.iter().any(|it| it.is_function && it.table == number);
             let grace = |retention: Micros| if has_trigger { (retention / 20).min(GRACE_MAX) } else { 0 };
             let mut longest = table.certain_retentions();
             longest.iter_mut().for_each(|period| period.retention += grace(period.retention));
+            let has_receiver = history.receivers.iter().any(|it| it.table == number);
+            let mut longest_unread = table.certain_retentions();
+            if has_receiver {
+                longest_unread = table.as_backlogs(longest_unread);
+            }
+            longest_unread.iter_mut().for_each(|period| period.retention += grace(period.retention));
             let is_mine = |arn: &str| table.streams.iter().any(|stream| stream.arn == arn);
             for ((_, shard), records) in known.iter().filter(|((arn, _), _)| is_mine(arn)) {
                 for (number, known) in records {
                     let judged_too = lived(history, known, table, &longest);
+                    let judged_too = judged_too
+                        .and_then(|count| was_removed(history, known, &longest_unread).map(|()| count));
                     *judged += judged_too.map_err(|why| format!("record {number} of shard {shard} {why}"))?;
                 }
             }
             for receiver in history.receivers.iter().filter(|receiver| receiver.table == number) {
                 *judged +=
                     expired(history, receiver, table).map_err(|why| format!("{}: {why}", receiver.name))?;
+                outlived += kept_unread(history, receiver, &known)
+                    .map_err(|why| format!("{}: {why}", receiver.name))?;
             }
             for glance in history.glances.iter().filter(|glance| is_mine(&glance.arn)) {
                 let nothing = Records::new();
@@ -92,6 +104,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
         }
         Ok(())
     });
+    marks.add("path: a record was delivered after its retention", outlived);
     marks.add("path: a trimmed place was refused", refused);
     marks.add("path: what was still there was judged to be young enough", overdue);
     verdict
@@ -154,10 +167,10 @@ fn delay_max(history: &History, known: &Known, retention: Micros, is_unmeasured:
     look + late + 2 * history.clocks_set + history.clocks_ran
 }
 
-/// A time at which a record was still there, although its partition had had enough time to trim it.
-fn overdue_at(history: &History, known: &Known, period: &Period) -> Option<Micros> {
+/// A time at which a record was still there, although its partition had had enough time to trim it. `went`: when it did go.
+fn overdue_at(history: &History, known: &Known, went: Micros, period: &Period) -> Option<Micros> {
     // The last moment at which it was there under this retention.
-    let last = known.lifetime.trimmed.min(history.ended).min(period.until);
+    let last = went.min(history.ended).min(period.until);
     let unhindered = history.trimming.unhindered.get(&known.partition)?;
     unhindered.iter().find_map(|(from, until)| {
         let start = due(known, period).max(from + RECOVERY_HEARTBEATS * history.heartbeat);
@@ -176,7 +189,7 @@ fn is_calm(history: &History, (since, until): (Micros, Micros), delay_max: Micro
 
 /// Checks when a record was trimmed, by the oracle. Returns the number of bounds judged.
 fn lived(history: &History, known: &Known, table: &TableStory, longest: &[Period]) -> Result<u64, String> {
-    let Lifetime { committed, trimmed } = known.lifetime;
+    let Lifetime { committed, trimmed, .. } = known.lifetime;
     let earliest = earliest(history, known, table);
     let kept = || {
         format!(
@@ -188,10 +201,53 @@ fn lived(history: &History, known: &Known, table: &TableStory, longest: &[Period
     if trimmed < earliest {
         return Err(format!("{}, but was trimmed at {}", kept(), show::time(trimmed)));
     }
-    if let Some(at) = longest.iter().find_map(|period| overdue_at(history, known, period)) {
+    if let Some(at) = longest.iter().find_map(|period| overdue_at(history, known, trimmed, period)) {
         return Err(format!("{}, but was still there at {}", kept(), show::time(at)));
     }
     Ok(u64::from(trimmed != NEVER))
+}
+
+/// Checks that no function or consumer has kept a record for too long.
+fn was_removed(history: &History, known: &Known, longest: &[Period]) -> Result<(), String> {
+    match longest.iter().find_map(|period| overdue_at(history, known, known.lifetime.removed, period)) {
+        Some(at) => Err(format!("was still kept for its readers at {}", show::time(at))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that a receiver could get each record, made while it existed, for as long as its table's backlog lasts. Returns how many
+/// it got after they were trimmed for other readers.
+fn kept_unread(
+    history: &History,
+    receiver: &Receiver,
+    known: &BTreeMap<(&str, &str), Records>,
+) -> Result<u64, String> {
+    let mut arrivals = BTreeMap::new();
+    for receipt in &receiver.receipts {
+        for record in &receipt.records[..receipt.done] {
+            let arrived = arrivals.entry((record.arn.as_str(), &record.number)).or_insert(receipt.at);
+            *arrived = receipt.at.min(*arrived);
+        }
+    }
+    let created = receiver.created.map_or(NEVER, |(_, created)| created);
+    let mut outlived = 0;
+    for delivered::Place { stream, shard, record, .. } in delivered::owed(history, receiver) {
+        let Known { made, lifetime, .. } =
+            known[&(stream.arn.as_str(), shard.id.as_str())][&record.sequence_number];
+        let arrived = arrivals.get(&(stream.arn.as_str(), &record.sequence_number)).copied().unwrap_or(NEVER);
+        outlived += u64::from(lifetime.trimmed < arrived && arrived <= lifetime.removed && arrived != NEVER);
+        let earliest =
+            history.tables[receiver.table].kept_unread_until(made, 2 * history.clocks_set + CLOCKS);
+        if created <= made && lifetime.removed < arrived.min(earliest) {
+            return Err(format!(
+                "{} is to be kept for it until {}, but was trimmed unread at {}",
+                show::record(record),
+                show::time(earliest),
+                show::time(lifetime.removed)
+            ));
+        }
+    }
+    Ok(outlived)
 }
 
 /// Checks that the records were old which a trigger gave up for their age. Returns their number.
@@ -203,7 +259,8 @@ fn expired(history: &History, receiver: &Receiver, table: &TableStory) -> Result
             let Some(at) = expired.get(&(stream.arn.as_str(), &record.sequence_number)) else { continue };
             // It compares the record's time with its own node's clock.
             let created = record.created_ms.saturating_sub(EPOCH_MS) * 1_000;
-            let earliest = table.kept_until(created, 2 * history.clocks_set + history.clocks_ran + CLOCKS);
+            let earliest =
+                table.kept_unread_until(created, 2 * history.clocks_set + history.clocks_ran + CLOCKS);
             if *at < earliest {
                 let at = show::time(*at);
                 let earliest = show::time(earliest);
@@ -286,7 +343,7 @@ fn late(history: &History, glance: &Glance, records: &Records, longest: &[Period
 mod tests {
     use super::*;
     use crate::{
-        history::{Began, Received, RetentionChange},
+        history::{Began, Receipt, Received, RetentionChange},
         invariants::sample,
     };
 
@@ -392,16 +449,27 @@ mod tests {
     }
 
     #[test]
-    fn a_retention_that_first_needs_the_archive_holds_for_later_records() {
-        let mut table = history(Vec::new()).tables.remove(0);
-        let (asked, answered) = (500 * SECOND, 501 * SECOND);
-        table.retention_change = Some(RetentionChange {
-            asked,
-            answered,
-            retention_ms: 3_000_000,
-            local_only_ms: Some(1_500_000),
-        });
-        assert_eq!([500, 501].map(|made| table.kept_until(made * SECOND, 0) / SECOND), [2_000, 3_501]);
+    fn an_unread_record_is_kept_for_the_backlog_and_no_longer() {
+        let holds = |removed: Micros, arrived: Option<Micros>| {
+            let mut history = History { ended: 9_000 * SECOND, ..history(Vec::new()) };
+            history.records().pop();
+            history.tables[0].backlog_ms = Some(3_000_000);
+            history.trim(0, 1_010 * SECOND);
+            history.lifetimes.values_mut().for_each(|life| life.removed = removed * SECOND);
+            let records = vec![Received { arn: "a0".to_owned(), key: sample::KEY, number: number(1) }];
+            let receipt = arrived.map(|at| Receipt {
+                at: at * SECOND,
+                ended: at * SECOND,
+                records,
+                done: 1,
+                batch: None,
+            });
+            let receipts = receipt.into_iter().collect();
+            history.receivers.push(Receiver { created: Some((0, 0)), receipts, ..Receiver::default() });
+            check(&history, &mut Marks::default()).is_ok()
+        };
+        assert_eq!([1_010, 2_900, 3_010, 5_000].map(|at| holds(at, None)), [false, false, true, false]);
+        assert_eq!([1_500, 2_500].map(|at| holds(2_000, Some(at))), [true, false]);
     }
 
     #[test]
@@ -414,7 +482,7 @@ mod tests {
                 asked: asked * SECOND,
                 answered: answered.saturating_mul(SECOND),
                 retention_ms: retention_s * 1_000,
-                local_only_ms: None,
+                begins_archive: false,
             });
             check(&history, &mut Marks::default()).is_ok()
         };

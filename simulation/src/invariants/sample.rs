@@ -57,6 +57,7 @@ pub fn table(streams: Vec<StreamStory>) -> TableStory {
         items: BTreeMap::new(),
         retention_ms: 0,
         retention_change: None,
+        backlog_ms: None,
     }
 }
 
@@ -145,7 +146,7 @@ impl History {
     /// Has the shard's record at this index trimmed at a time.
     pub fn trim(&mut self, index: usize, trimmed: Micros) {
         let record = self.records()[index].clone();
-        let lifetime = Lifetime { trimmed, ..self.lifetime(&record) };
+        let lifetime = Lifetime { trimmed, removed: trimmed, ..self.lifetime(&record) };
         self.lifetimes.insert(record.event_id, lifetime);
     }
 

@@ -2,17 +2,20 @@
 
 use super::{chain, judge};
 use crate::{
-    history::{History, NEVER, show},
+    history::{History, Lifetime, Micros, NEVER, show},
     verdict::{Marks, Violation},
 };
+
+/// When a record went for readers that are not registered, and when for those that are.
+const ENDS: [fn(Lifetime) -> Micros; 2] = [|life| life.trimmed, |life| life.removed];
 
 /// Judges a run.
 pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
     judge("trimmed_in_order", marks, |judged| {
         for (number, table) in history.tables.iter().enumerate() {
             for chain in table.streams.iter().flat_map(|it| chain::of(history, number, it).into_values()) {
-                for pair in chain.windows(2) {
-                    let [older, newer] = [pair[0], pair[1]].map(|it| history.lifetime(it.record).trimmed);
+                for (pair, end) in chain.windows(2).flat_map(|pair| ENDS.map(|end| (pair, end))) {
+                    let [older, newer] = [pair[0], pair[1]].map(|it| end(history.lifetime(it.record)));
                     *judged += u64::from(newer != NEVER);
                     if newer < older {
                         return Err(format!(

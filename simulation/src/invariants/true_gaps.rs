@@ -110,7 +110,7 @@ fn is_lost(
     record: &Record,
     loss: &Loss,
 ) -> bool {
-    let trimmed = history.lifetime(record).trimmed;
+    let trimmed = history.lifetime(record).removed;
     let requested = receiver.created.map_or(0, |(requested, _)| requested);
     // A loss that the receiver had passed before this call began is no reason for another notice.
     (requested..=loss.told).contains(&trimmed)

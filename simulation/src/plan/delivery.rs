@@ -39,6 +39,9 @@ pub struct FunctionPlan {
     /// Longest time for which its trigger is paused, ms; 0: it never is.
     #[serde(default)]
     pub absence_ms: u64,
+    /// For how long it is down from its start on, ms.
+    #[serde(default)]
+    pub down_ms: u64,
 }
 
 impl Plan {
@@ -93,9 +96,10 @@ impl Plan {
 }
 
 impl FunctionPlan {
-    /// Whether the function may count on a record always coming in the same batch.
+    /// Whether the function may count on a record always coming in the same batch. A batch that has used up its retries is
+    /// bisected, too.
     pub fn counts_by_name(&self) -> bool {
-        !self.bisects && self.habits == Habits::Fails
+        self.batch_size == 1 || (!self.bisects && self.retries.is_none() && self.habits == Habits::Fails)
     }
 
     pub(super) fn any(random: &mut Random) -> Self {
@@ -111,6 +115,7 @@ impl FunctionPlan {
             // Smaller batches would take longer than the run waits.
             concurrency: random.pick(&[None, Some(1), Some(3)]).filter(|_| batch_size == 100),
             absence_ms: 0,
+            down_ms: 0,
         }
     }
 }

@@ -22,6 +22,7 @@ const FUNCTION: FunctionPlan = FunctionPlan {
     timeout_ms: 500,
     concurrency: None,
     absence_ms: 0,
+    down_ms: 0,
 };
 
 const RACES: &[fn(Race) -> Race] = &[

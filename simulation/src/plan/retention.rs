@@ -4,7 +4,7 @@
 //! each fault, writes come in a burst. Half of the faults come after the first day, while records are trimmed.
 
 use super::{
-    Actor, ArchivePlan, Blow, Fault, FaultKind, Habit, Plan, Role, Scenario, TablePlan, View,
+    Actor, ArchivePlan, Blow, Fault, FaultKind, FunctionPlan, Habit, Plan, Role, Scenario, TablePlan, View,
     storage::item_store_fault,
 };
 use crate::entropy::Random;
@@ -43,6 +43,7 @@ impl Plan {
             shares_clients: false,
             replace_after_ms: 0,
             rollover_ms: 0,
+            backlog_extra_ms: None,
             scrub_ms: 0,
             falsifies: None,
             archive: archive(seed),
@@ -86,21 +87,58 @@ impl Plan {
         self
     }
 
-    /// If a table first needs the archive with this retention: how long nodes keep its earlier records, ms.
-    pub fn local_only_ms(&self, table: usize, retention_ms: u64) -> Option<u64> {
-        let local_ms = self.archive?.local_retention_ms?;
+    /// In some runs that trim, tables keep unread records for a part of the run. In most of the other long runs, which keep them
+    /// for the default week, a function is down for longer than the retention.
+    pub(super) fn with_backlogs(mut self) -> Self {
+        let mut random = Random::new(self.seed, "backlogs");
+        let is_chosen = random.percent(50);
+        let down_ms = match self.scenario {
+            Scenario::Trimming if is_chosen => {
+                self.backlog_extra_ms = Some(random.between(1_000, 12_000));
+                random.below(self.faults_ms)
+            }
+            Scenario::Retention if is_chosen => {
+                self.backlog_extra_ms = Some(random.below(4) * HOUR_MS);
+                return self;
+            }
+            Scenario::Retention => 30 * HOUR_MS,
+            _ => return self,
+        };
+        let timeout_ms = (10 * self.tick_ms).max(1_000);
+        let function = FunctionPlan {
+            batch_size: 100,
+            concurrency: None,
+            timeout_ms,
+            down_ms,
+            ..FunctionPlan::any(&mut random)
+        };
+        self.actors.push(Actor { seed: random.next(), table: 0, role: Role::Function(function) });
+        self
+    }
+
+    /// How long a table is told to keep unread records, ms. A change of its retention would bring the default back.
+    pub fn backlog_ms(&self, table: usize) -> Option<u64> {
+        let changes = |actor: &Actor| actor.table == table && matches!(actor.role, Role::Retainer { .. });
+        let retention_ms = self.tables[table].retention_ms;
+        let extra_ms =
+            self.backlog_extra_ms.filter(|_| retention_ms > 0 && !self.actors.iter().any(changes))?;
+        Some(retention_ms + extra_ms)
+    }
+
+    /// Whether a table first needs the archive with this retention.
+    pub fn begins_archive(&self, table: usize, retention_ms: u64) -> bool {
+        let Some(local_ms) = self.archive.and_then(|archive| archive.local_retention_ms) else {
+            return false;
+        };
         // Tables with indexes are created by a command of the catalog, which leaves the archive out.
         let was_long = self.tables[table].retention_ms > local_ms && self.tables[table].indexes.is_empty();
-        (retention_ms > local_ms && !was_long).then_some(local_ms)
+        retention_ms > local_ms && !was_long
     }
 
     /// All retentions that hold for records of the table whose retention is changed, ms.
     pub fn changing_retentions_ms(&self) -> Vec<u64> {
         let all = |actor: &Actor| match actor.role {
-            Role::Retainer { retention_ms, .. } => {
-                let both = [self.tables[actor.table].retention_ms, retention_ms];
-                both.into_iter().chain(self.local_only_ms(actor.table, retention_ms)).collect()
-            }
+            Role::Retainer { retention_ms, .. } => vec![self.tables[actor.table].retention_ms, retention_ms],
             _ => Vec::new(),
         };
         self.actors.iter().flat_map(all).collect()

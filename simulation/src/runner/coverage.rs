@@ -114,6 +114,7 @@ const TRIMMED_STREAMS: &[&str] = &[
     "path: a fault hit a trim in flight",
     "path: a consumer met the trim horizon",
     "path: a consumer was at risk",
+    "path: a record was delivered after its retention",
     "path: a replica got a snapshot",
     "path: a retention was changed",
     "path: a shard rolled over",

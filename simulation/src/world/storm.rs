@@ -221,5 +221,5 @@ pub fn has_trim_in_flight(node: &Node, member: &MemberState) -> bool {
     }
     let entries = node.log_entries(member.group, applied.index + 1, last.index + 1).unwrap_or_default();
     let mut entries = entries.into_iter().filter_map(|(_, payload)| Entry::decode(payload).ok());
-    entries.any(|entry| matches!(entry.body, Body::Control(Control::Trim { .. })))
+    entries.any(|entry| matches!(entry.body, Body::Control(Control::Trim { .. } | Control::Expire(_))))
 }
