@@ -181,11 +181,17 @@ groups:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is a quarter of an hour behind"
           description: "`watertable trigger logs {{ $labels.trigger }}` says what its function answers, unless it is paused."
       - alert: WatertableTriggerAtRisk
-        expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 18 * 60 * 60 * 1000
+        expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 12 * 60 * 60 * 1000
         labels: { severity: critical }
         annotations:
-          summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is about to lose records"
-          description: "Records are kept for 24 hours, unless the table says otherwise."
+          summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is half a day behind"
+          description: "Its unread records are kept for 7 days, unless the table says otherwise or a disk needs the room."
+      - alert: WatertableTriggerLoss
+        expr: max by (trigger, table) (watertable_trigger_loss) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} has lost or dropped records"
+          description: "`watertable cluster status` says which. `watertable trigger dismiss {{ $labels.trigger }}` ends this alert."
       - alert: WatertableTriggerFailing
         expr: max by (trigger, table) (watertable_trigger_failing_seconds) > 0
         for: 5m
@@ -204,8 +210,21 @@ groups:
         expr: max by (consumer, table) (watertable_consumer_lag_milliseconds) > 12 * 60 * 60 * 1000
         labels: { severity: critical }
         annotations:
-          summary: "consumer {{ $labels.consumer }} of {{ $labels.table }} is about to lose records"
-          description: "Records are kept for 24 hours, unless the table says otherwise; `watertable consumer describe` says who reads."
+          summary: "consumer {{ $labels.consumer }} of {{ $labels.table }} is half a day behind"
+          description: "Its unread records are kept for 7 days, unless the table says otherwise or a disk needs the room. `watertable consumer describe` says who reads."
+      - alert: WatertableConsumerLoss
+        expr: max by (consumer, table) (watertable_consumer_loss) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "consumer {{ $labels.consumer }} of {{ $labels.table }} has lost records"
+          description: "They were trimmed before it read them. `watertable consumer dismiss` ends this alert."
+      - alert: WatertableBacklogFillsDisk
+        expr: watertable_stream_backlog_bytes > watertable_stream_backlog_room_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "unread records have used half of their room on {{ $labels.instance }}"
+          description: "When the room is used up, the oldest are deleted. Let the readers catch up, delete unused consumers, or add disk space."
       # The nodes see this even if nobody scrapes the sink. sink-alerts.yaml has the alerts on a sink's own metrics.
       - alert: WatertableSinkNotReading
         expr: max by (consumer, table) (watertable_consumer_lag_seconds{consumer=~"sink-(postgres|nats|opensearch)-.*"}) > 5 * 60
