@@ -62,6 +62,8 @@ pub struct Table {
     pub backlog_ms: u64,
     /// Whether its records say who made each change.
     pub records_writers: bool,
+    /// Whether it has [local reads](crate::Client::set_local_reads).
+    pub has_local_reads: bool,
 }
 
 /// One partition of a table.
@@ -106,6 +108,7 @@ impl Table {
             retention_ms: table.retention_ms,
             backlog_ms: table.backlog_ms,
             records_writers: table.record_writers,
+            has_local_reads: table.local_reads,
         })
     }
 }

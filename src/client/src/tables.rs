@@ -151,6 +151,13 @@ impl Client {
             .await
     }
 
+    /// Has any replica serve the reads that are not consistent, or only the leaders again. Local reads save a hop and need no
+    /// leader, but they can miss acknowledged writes of any age.
+    pub async fn set_local_reads(&self, table: &TableName, is_on: bool) -> Result<Table, Error> {
+        self.update_table(table, v1::UpdateTableRequest { local_reads: Some(is_on), ..Default::default() })
+            .await
+    }
+
     async fn update_table(&self, table: &TableName, change: v1::UpdateTableRequest) -> Result<Table, Error> {
         let request = v1::UpdateTableRequest { table_name: table.to_string(), ..change };
         let answer: v1::UpdateTableResponse = self.call(Method::UPDATE_TABLE, Target::Any, &request).await?;

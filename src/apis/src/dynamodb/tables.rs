@@ -211,6 +211,7 @@ pub(super) async fn update(caller: &Guarded, request: UpdateTable) -> Response {
         warm_throughput: warm_throughput.map(|it| warm::of_table(&it, &now.options)).transpose()?,
         encryption: request.encryption.map(encryption).transpose()?,
         records_writers: None,
+        has_local_reads: None,
     };
     check_maximum_fits(on_demand_throughput, change.billing.unwrap_or(is))?;
     if is == Billing::OnDemand && matches!(change.billing, Some(Billing::Provisioned(_))) {

@@ -130,6 +130,7 @@ pub(super) fn table_out(caller: &Guarded, table: &Table) -> v1::TableDescription
         indexes: indexes_out(table),
         vector_indexes: super::vectors::indexes_out(table, &Default::default()),
         record_writers: table.options.records_writers,
+        local_reads: table.options.has_local_reads,
         timeline: table.timeline().0,
         splits_pending: u32::try_from(tables::splits_pending(caller, table)).unwrap_or(u32::MAX),
         time_to_live: table.expiry.as_ref().map(|(attribute, _)| v1::TimeToLiveSpecification {
@@ -173,13 +174,27 @@ async fn describe(
 }
 
 async fn update(caller: &Guarded, request: v1::UpdateTableRequest) -> Result<v1::UpdateTableResponse, Error> {
-    let v1::UpdateTableRequest { table_name: name, stream, time_to_live, retention, record_writers } =
-        request;
-    if let Some(is_on) = record_writers {
-        if stream.is_some() || time_to_live.is_some() || retention.is_some() {
+    let v1::UpdateTableRequest {
+        table_name: name,
+        stream,
+        time_to_live,
+        retention,
+        record_writers,
+        local_reads,
+    } = request;
+    let changes_more = stream.is_some() || time_to_live.is_some() || retention.is_some();
+    let switched = match (record_writers, local_reads) {
+        (None, None) => None,
+        (Some(is_on), None) if !changes_more => Some(tables::record_writers(caller, &name, is_on).await?),
+        (None, Some(is_on)) if !changes_more => Some(tables::set_local_reads(caller, &name, is_on).await?),
+        (Some(_), _) => {
             return Err(Error::Invalid("an update of record_writers changes nothing else".to_owned()));
         }
-        let table = tables::record_writers(caller, &name, is_on).await?;
+        (None, Some(_)) => {
+            return Err(Error::Invalid("an update of local_reads changes nothing else".to_owned()));
+        }
+    };
+    if let Some(table) = switched {
         return Ok(v1::UpdateTableResponse {
             table: Some(table_out(caller, &table)),
             retention_change: None,

@@ -161,7 +161,7 @@ pub(super) struct ReadFlags {
     /// Attributes to print: paths, separated by commas.
     #[arg(long, value_name = "EXPRESSION")]
     projection: Option<String>,
-    /// Read from any replica, which is usually only milliseconds behind.
+    /// Send the default read of AWS's SDKs. If the table has local reads, any replica serves it.
     #[arg(long)]
     eventual: bool,
     /// Read the item as it was at a time like 2026-01-31T12:00:00Z, or an age like 5m, from the table's stream.

@@ -66,7 +66,7 @@ pub(super) struct Arguments {
     /// Maximum number of items to print of each SELECT [default: all; 100 at the prompt].
     #[arg(long)]
     limit: Option<usize>,
-    /// Read from any replica, which is usually only milliseconds behind.
+    /// Send the default read of AWS's SDKs. If the table has local reads, any replica serves it.
     #[arg(long)]
     eventual: bool,
     #[command(flatten)]

@@ -63,6 +63,21 @@ pub(super) enum Command {
         #[arg(long, conflicts_with = "attribute")]
         off: bool,
     },
+    /// Turn local reads on or off: any replica serves the reads that do not ask for strong consistency.
+    ///
+    /// By default the leaders serve all reads, so every read sees every acknowledged write. Local reads save one hop, and also
+    /// work without a majority. But they can miss the latest writes, and a node that is cut off serves old items for as long as
+    /// that lasts. The setting also holds for the table's indexes and vector searches.
+    #[command(
+        after_help = "Examples:\n  watertable table local-reads airports on\n  watertable table local-reads airports off"
+    )]
+    LocalReads {
+        /// The name of the table.
+        table: TableName,
+        /// Whether the table has local reads.
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Split the partitions of a table and of its global indexes while they are used, and wait until that is done.
     ///
     /// No item is copied. The stream's shards end, and their children continue. Partitions are never merged.
@@ -143,6 +158,9 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Ttl { table, attribute, off: _ } => {
             show(global.output, &client.update_time_to_live(&table, attribute.as_ref()).await?)
         }
+        Command::LocalReads { table, state } => {
+            show(global.output, &client.set_local_reads(&table, state == "on").await?)
+        }
         Command::Split { table, partitions } => {
             let count = client.split_table(&table, partitions).await?;
             wait_for_splits(global.output, &client, &table, count).await?;
@@ -215,6 +233,9 @@ pub(super) fn show(output: Output, table: &Table) -> Result<(), Error> {
     if table.records_writers {
         pairs.push(("writers", "recorded".to_owned()));
     }
+    if table.has_local_reads {
+        pairs.push(("local reads", "on: default reads may be stale".to_owned()));
+    }
     print_pairs(&pairs)?;
     print_line("")?;
     if !table.indexes.is_empty() {
@@ -270,6 +291,7 @@ fn to_json(table: &Table) -> Value {
         "retentionMs": table.retention_ms,
         "backlogMs": table.backlog_ms,
         "recordWriters": table.records_writers,
+        "localReads": table.has_local_reads,
         "partitions": table.partitions.iter().map(partition).collect::<Vec<_>>(),
     })
 }

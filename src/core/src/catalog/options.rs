@@ -51,6 +51,9 @@ pub struct Options {
     /// Whether its records say who made each change. Since format 17.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub records_writers: bool,
+    /// Whether any replica serves its default reads, however far behind that replica is. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_local_reads: bool,
 }
 
 /// The encryption that a table asks for. A node with a master key encrypts all tables, whatever they ask for; `health` reports
@@ -123,6 +126,9 @@ pub struct OptionsChange {
     /// See [`Options::records_writers`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records_writers: Option<bool>,
+    /// See [`Options::has_local_reads`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_local_reads: Option<bool>,
 }
 
 impl Billing {
@@ -186,6 +192,7 @@ impl Options {
         changed.encryption = change.encryption.or(changed.encryption);
         changed.warm_throughput = change.warm_throughput.or(changed.warm_throughput);
         changed.records_writers = change.records_writers.unwrap_or(changed.records_writers);
+        changed.has_local_reads = change.has_local_reads.unwrap_or(changed.has_local_reads);
         Ok(changed)
     }
 

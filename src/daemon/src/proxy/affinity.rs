@@ -1,4 +1,4 @@
-//! Keeps each client of the proxy with one node, so that its eventually consistent reads see its own writes.
+//! Keeps each client of the proxy with one node, so that it does not alternate between replicas in a table with local reads.
 
 use std::{
     hash::{BuildHasher, RandomState},

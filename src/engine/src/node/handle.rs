@@ -260,6 +260,11 @@ impl Node {
         self.shared.environment.now_ms()
     }
 
+    /// Milliseconds since any fixed moment. This clock is never set, and also runs while the machine sleeps.
+    pub(super) fn monotonic_ms(&self) -> u64 {
+        (self.shared.environment.monotonic)()
+    }
+
     /// The latest time that has certainly passed, ms since 1970 (`time`). Only by this time is data old enough to be
     /// deleted.
     pub(crate) fn certain_ms(&self) -> u64 {

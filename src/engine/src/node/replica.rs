@@ -7,6 +7,7 @@
 pub(super) mod dedup;
 pub(crate) mod deletion;
 mod evaluation;
+pub(super) mod freshness;
 mod habit;
 pub(super) mod handle;
 pub(super) mod queue;
@@ -173,7 +174,7 @@ impl ReplicaLoop {
             is_quorum_disk_full: is_cramped.clone(),
             has_failed_on_damage: Arc::default(),
             is_used: AtomicBool::new(true),
-            forwarded: Default::default(),
+            freshness: Default::default(),
             table_changed: Arc::default(),
             stop,
         };

@@ -10,12 +10,15 @@
 //! | every node | [`broadcast::NodeRequest`] | `broadcast` |
 //!
 //! [`attempts`] decides what is retried, [`call`] carries one attempt to another node, and [`service`] receives it there.
+//! [`client_reads`] decides which replica serves a read of a client.
 
 pub(super) mod attempts;
 pub(super) mod broadcast;
 mod call;
 pub(super) mod catalog;
+mod client_reads;
 mod damaged_pages;
+mod damaged_reads;
 mod dictionary;
 pub(super) mod items;
 pub(super) mod leaders;

@@ -142,6 +142,9 @@ pub async fn plan(
     if definition.options.records_writers {
         caller.node().require_format(format::WRITERS, "restores of tables that record their writers")?;
     }
+    if definition.options.has_local_reads {
+        caller.node().require_format(format::FRESH_READS, "restores of tables with local reads")?;
+    }
     definition.options.tags.remove(FOLLOWER_TAG); // nothing would follow into the new table
     let mut actions = TARGET_ACTIONS.to_vec();
     actions.extend((!definition.options.tags.is_empty()).then_some("TagResource"));

@@ -332,6 +332,13 @@ pub async fn record_writers(caller: &Guarded, name: &str, is_on: bool) -> Result
         .await
 }
 
+/// Has any replica serve the default reads of a table, or only the leaders again.
+pub async fn set_local_reads(caller: &Guarded, name: &str, is_on: bool) -> Result<Table, Error> {
+    caller.node().require_format(format::FRESH_READS, "local reads")?;
+    update_options(caller, name, OptionsChange { has_local_reads: Some(is_on), ..OptionsChange::default() })
+        .await
+}
+
 /// Adds tags to a table, or removes some.
 pub async fn tag(
     caller: &Guarded,

@@ -72,6 +72,7 @@ impl Definition {
             (self.stream.is_some(), "the stream"),
             (self.retention_ms > RETENTION_MS, "the long retention"),
             (options.records_writers, "the recording of writers"),
+            (options.has_local_reads, "local reads"),
             (self.expiry.is_some(), "time to live"),
             (self.period_ms.is_some(), "point-in-time recovery"),
             (!options.tags.is_empty(), "tags"),

@@ -21,14 +21,12 @@ use watertable_raft::{Group, PartitionState, SharedCalls};
 
 use super::{
     dedup::{InheritedCalls, WriteResult},
+    freshness::Freshness,
     queue::WriteBatcher,
     throttle::Arrival,
 };
 use crate::node::{
-    Error, Metrics,
-    archive::partitions::Fill,
-    routing::{attempts::caller_deadline, items::ForwardedWrites, partition::PartitionRequest},
-    usage::LoadMeter,
+    Error, Metrics, archive::partitions::Fill, routing::attempts::caller_deadline, usage::LoadMeter,
 };
 
 /// A request to a replica's loop.
@@ -111,8 +109,8 @@ pub(crate) struct Replica {
     pub(crate) queue: mpsc::Sender<ReplicaRequest>,
     /// Shared by the table's partitions on this node.
     pub(crate) batcher: Arc<WriteBatcher>,
-    /// The writes that this node has forwarded to the leader.
-    pub(crate) forwarded: ForwardedWrites,
+    /// When it was last known to be up to date.
+    pub(crate) freshness: Freshness,
     pub(super) metrics: Arc<Metrics>,
     /// The requests that it serves.
     pub(crate) load: LoadMeter,
@@ -190,11 +188,6 @@ impl Replica {
     /// The index of the last entry that this replica has applied; 0 if there is none.
     pub(crate) fn applied_index(&self) -> u64 {
         self.state.borrow().applied.map_or(0, |applied| applied.index)
-    }
-
-    /// Whether a read here might miss a write that this node has forwarded and answered.
-    pub(crate) fn lacks_own_writes(&self, read: &impl PartitionRequest) -> bool {
-        read.min_index(&self.forwarded) > self.applied_index()
     }
 
     /// Returns once this replica has applied everything it now knows to be committed. Other replicas may commit and

@@ -11,7 +11,7 @@ use super::{
     attempts::{caller_deadline, millis},
     wire::{AnyRequest, Request, ResultOf},
 };
-use crate::node::{Error, Node};
+use crate::node::{Error, Node, replica::freshness::ReadIndex};
 
 /// How long a call may take to reach another node: less than clients wait before they give up.
 const TRANSIT_MS_MAX: u64 = 1000;
@@ -96,6 +96,7 @@ impl Node {
         let relay_to = if hop.target == node { 0 } else { hop.target.0 };
         let message =
             CallRequest { group: group.0, operation, deadline_ms, begin_ms, id: 0, relay_to, answer_by_ms };
+        let asked_ms = self.monotonic_ms();
         let streamed = request.is_small().then(|| peers.call(node, &message)).flatten();
         let response = async {
             match streamed {
@@ -109,8 +110,12 @@ impl Node {
             // Do not wait for a node that hangs: the caller can try another one.
             () = self.wait_until_hopeless(hop, group) => return Err(Error::Unknown),
         };
-        if let Some(replica) = (response.applied_index > 0).then(|| self.running_replica(group)).flatten() {
-            replica.forwarded.record(&request, response.applied_index);
+        if request.is_consistent_read()
+            && response.applied_index > 0
+            && let Some(replica) = self.running_replica(group)
+        {
+            let read_index = ReadIndex { asked_ms, index: response.applied_index };
+            replica.freshness.record(read_index, replica.applied_index());
         }
         Ok(response)
     }

@@ -1,19 +1,6 @@
 //! Reads and writes items by their stored keys.
-//!
-//! A follower learns of a commit a moment after the leader has responded. A client that writes and then reads would often
-//! miss its own write there. DynamoDB allows that too, but it is so rare that programs do not expect it. So an eventually
-//! consistent read goes to the leader while the local replica lacks a write that this node has forwarded ([`ForwardedWrites`]).
 
-use std::{
-    collections::BTreeMap,
-    iter,
-    ops::Bound,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, iter, ops::Bound, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
@@ -31,66 +18,20 @@ use watertable_storage::{self as storage, Items};
 
 use super::{
     attempts::{Attempts, RETRY_DELAY, RETRY_WINDOW, caller_deadline},
+    client_reads::{self, ClientRead},
     damaged_pages,
     page_round::PageRound,
     partition::has_other_holders,
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
-    wire::AnyRequest,
 };
 use crate::node::{Error, Node, replica::handle::Replica};
 
 /// A page that ends within these limits costs about as much as handing it to another thread, and is read like single items.
 const SHORT_PAGE: PageLimits = PageLimits { items_max: 100, bytes_max: 128 * 1024 };
 
-/// How often a write that waits checks whether another node has taken over.
-const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Partition keys share this many slots of [`ForwardedWrites`]. Under load, dozens of writes to a partition are not yet applied
-/// by a follower; most reads should not share a slot with them.
-const SLOTS: usize = 256;
-
-/// The writes to one partition that this node has forwarded: for each slot of partition keys, an index of the log that
-/// includes the last of them.
-pub(crate) struct ForwardedWrites([AtomicU64; SLOTS]);
-
-impl Default for ForwardedWrites {
-    fn default() -> Self {
-        Self([const { AtomicU64::new(0) }; SLOTS])
-    }
-}
-
-impl ForwardedWrites {
-    /// Records that the leader had applied the entry at `index` when it responded to a request.
-    pub(crate) fn record(&self, request: &AnyRequest, index: u64) {
-        let raise = |slot: &AtomicU64| {
-            slot.fetch_max(index, Ordering::AcqRel);
-        };
-        match request {
-            AnyRequest::Write(WriteItems(writes)) => {
-                writes.iter().filter_map(|write| self.slot(&write.key)).for_each(raise);
-            }
-            AnyRequest::Step(_) => self.0.iter().for_each(raise),
-            _ => {}
-        }
-    }
-
-    /// An index of the log that includes the last forwarded write in a range of stored keys.
-    pub(super) fn index_of_range(&self, (from, to): &KeyRange) -> u64 {
-        match self.slot(key_of(from)) {
-            Some(slot) if table_and_hash(key_of(from)) == table_and_hash(key_of(to)) => max_index([slot]),
-            _ => max_index(&self.0),
-        }
-    }
-
-    fn slot(&self, key: &[u8]) -> Option<&AtomicU64> {
-        table_and_hash(key).map(|(_, hash)| &self.0[hash as usize % SLOTS])
-    }
-}
-
-fn max_index<'a>(slots: impl IntoIterator<Item = &'a AtomicU64>) -> u64 {
-    slots.into_iter().map(|slot| slot.load(Ordering::Acquire)).max().unwrap_or(0)
-}
+/// How often a request that waits checks whether another node has taken over.
+pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The stored key at which a range begins or ends; empty if it is unbounded.
 pub(super) fn key_of(bound: &Bound<Bytes>) -> &[u8] {
@@ -122,13 +63,19 @@ impl PartitionRequest for WriteItems {
     }
 }
 
+impl ClientRead for GetItems {
+    fn with_consistency(self, consistent: bool) -> Self {
+        Self { consistent, ..self }
+    }
+}
+
 impl PartitionRequest for GetItems {
     fn read_from(&self) -> ReadFrom {
         ReadFrom::for_consistency(self.consistent)
     }
 
-    fn min_index(&self, forwarded: &ForwardedWrites) -> u64 {
-        max_index(self.keys.iter().filter_map(|key| forwarded.slot(key)))
+    fn for_any_replica(&self) -> Option<Self> {
+        Some(self.clone().with_consistency(false))
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Vec<Option<ProjectedItem>>, Error> {
@@ -142,13 +89,19 @@ impl PartitionRequest for GetItems {
     }
 }
 
+impl ClientRead for ItemPageRequest {
+    fn with_consistency(self, consistent: bool) -> Self {
+        Self { consistent, ..self }
+    }
+}
+
 impl PartitionRequest for ItemPageRequest {
     fn read_from(&self) -> ReadFrom {
         ReadFrom::for_consistency(self.consistent)
     }
 
-    fn min_index(&self, forwarded: &ForwardedWrites) -> u64 {
-        forwarded.index_of_range(&self.range)
+    fn for_any_replica(&self) -> Option<Self> {
+        Some(self.clone().with_consistency(false))
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Page, Error> {
@@ -401,7 +354,7 @@ impl Node {
     ) -> Result<Option<ProjectedItem>, Error> {
         let started = Instant::now();
         let request = GetItems { keys: vec![key.clone()], projection, consistent };
-        let mut items = self.send_by_key(&key, request).await?;
+        let mut items = client_reads::send(self, &key, request).await?;
         self.shared.metrics.record_read(started.elapsed());
         Ok(items.pop().flatten())
     }
@@ -483,11 +436,11 @@ impl Node {
     ) -> Result<Page, Error> {
         let (from, _) = range;
         let request = || ItemPageRequest { range: range.clone(), limits, ..read.clone() };
-        let mut page = self.send_by_key(key_of(from), request()).await?;
+        let mut page = client_reads::send(self, key_of(from), request()).await?;
         while page.ends_at_damage
             && let Some(rest) = damaged_pages::rest_of(&request(), &page)
         {
-            let reading: BoxFuture<'_, _> = Box::pin(self.send_by_key(key_of(from), rest));
+            let reading: BoxFuture<'_, _> = Box::pin(client_reads::send(self, key_of(from), rest));
             page.append(reading.await?);
         }
         Ok(page)

@@ -9,10 +9,14 @@ use watertable_raft::Missed;
 
 use super::{
     attempts::{Attempts, RETRY_DELAY},
-    items::ForwardedWrites,
+    damaged_reads,
+    items::STALL_CHECK_INTERVAL,
     wire::{Request, ResultOf},
 };
-use crate::node::{Error, Node, replica::handle::Replica};
+use crate::node::{
+    Error, Node,
+    replica::{freshness::ReadIndex, handle::Replica},
+};
 
 /// How long a read waits for the leader if the local replica can serve it, too.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -39,9 +43,9 @@ pub(crate) trait PartitionRequest: Request {
     /// Whether it only reads. Its result is then void if the replica was deleted meanwhile.
     const IS_READ: bool = true;
 
-    /// The index that a follower must have applied for this request to see the writes that its node has forwarded.
-    fn min_index(&self, _: &ForwardedWrites) -> u64 {
-        0
+    /// The same read in a form that any replica serves, if it has one. It is used if the leader's items are damaged.
+    fn for_any_replica(&self) -> Option<Self> {
+        None
     }
 
     /// Runs on the chosen replica. The sender's view may be stale, so a handler checks that the replica may serve it.
@@ -63,24 +67,6 @@ pub(super) async fn execute<R: PartitionRequest>(node: &Node, group: GroupId, re
         replica.ensure_running()?;
     }
     result
-}
-
-/// Sends a read that has met damage to one replica after another, until one can serve it.
-async fn ask_each_replica<R: PartitionRequest>(
-    node: &Node,
-    group: GroupId,
-    request: &R,
-    deadline: Instant,
-) -> ResultOf<R> {
-    let catalog = node.catalog();
-    let holders = catalog.partitions.get(&group).map_or(&[][..], |partition| partition.holders());
-    for holder in holders.iter().filter(|holder| node.is_up(**holder)) {
-        match ask_replica(node, *holder, group, request.clone(), deadline).await {
-            Err(Error::Damaged | Error::Unavailable(_) | Error::Unknown) => {}
-            result => return result,
-        }
-    }
-    Err(Error::Damaged)
 }
 
 /// Whether a partition has more than one replica, so that a retry may get around damage.
@@ -106,25 +92,26 @@ impl Node {
     /// Sends a request that is safe to repeat to a partition; retries while that may help.
     pub(crate) async fn send<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
         let mut attempts = Attempts::for_read(Instant::now());
-        self.route(&mut attempts, request.read_from(), || Ok(group), request).await
+        self.route(&mut attempts, request.read_from(), || Ok(group), &request).await
     }
 
     /// Sends a request that is not safe to repeat. Errors: `Unknown` as soon as an attempt may have had its effect.
     pub(crate) async fn send_once<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
         let mut attempts = Attempts::for_single_effect(Instant::now());
-        self.route(&mut attempts, request.read_from(), || Ok(group), request).await
+        self.route(&mut attempts, request.read_from(), || Ok(group), &request).await
     }
 
     /// Like [`send`](Self::send), to any replica, even if the request prefers the leader.
     pub(crate) async fn send_to_any<R: PartitionRequest>(&self, group: GroupId, request: R) -> ResultOf<R> {
-        self.route(&mut Attempts::for_read(Instant::now()), ReadFrom::AnyReplica, || Ok(group), request).await
+        self.route(&mut Attempts::for_read(Instant::now()), ReadFrom::AnyReplica, || Ok(group), &request)
+            .await
     }
 
     /// Like [`send`](Self::send), to the partition of a stored key. It counts as a client's read.
     pub(super) async fn send_by_key<R: PartitionRequest>(&self, key: &[u8], request: R) -> ResultOf<R> {
         let _permit = self.admit_read(key).await?;
         let mut attempts = Attempts::for_read(Instant::now());
-        self.route(&mut attempts, request.read_from(), || self.partition_of(key), request).await
+        self.route(&mut attempts, request.read_from(), || self.partition_of(key), &request).await
     }
 
     /// Sends a request until it succeeds or `attempts` gives up. The partition is looked up again for every attempt.
@@ -133,19 +120,17 @@ impl Node {
         attempts: &mut Attempts,
         read_from: ReadFrom,
         find_partition: impl Fn() -> Result<GroupId, Error>,
-        request: R,
+        request: &R,
     ) -> ResultOf<R> {
         let deadline = attempts.deadline;
         let mut is_first = true;
         loop {
             let group = find_partition()?;
-            // Only the first attempt avoids a lagging follower: if the leader fails, an older item is better than none.
-            let is_fresh = |replica: &Replica| {
-                let lags = || replica.lacks_own_writes(&request) || self.is_left_behind(group);
-                self.is_readable(replica) && !(is_first && lags())
-            };
+            // Only the first attempt avoids a lagging follower: if the others fail, an older response is better than none.
+            let is_usable =
+                |replica: &Replica| self.is_readable(replica) && !(is_first && self.is_left_behind(group));
             let local = self.replica(group).filter(|replica| {
-                self.serves_here(replica) || (read_from == ReadFrom::AnyReplica && is_fresh(replica))
+                self.serves_here(replica) || (read_from == ReadFrom::AnyReplica && is_usable(replica))
             });
             if let Some(leader) = local.as_ref().and_then(|replica| self.leader_if_lagging(replica))
                 && is_first
@@ -154,16 +139,22 @@ impl Node {
             {
                 return Ok(response);
             }
-            let result = if local.is_some() {
+            let result = if let Some(replica) = local {
                 let execution: BoxFuture<'_, _> = Box::pin(execute(self, group, request.clone()));
-                timeout_at(deadline, execution).await.unwrap_or(Err(Error::Unknown))
+                let is_read_at_leader = R::IS_READ && read_from == ReadFrom::Leader;
+                tokio::select! {
+                    biased;
+                    result = timeout_at(deadline, execution) => result.unwrap_or(Err(Error::Unknown)),
+                    // The read may wait for an entry that a hung disk never lets this replica apply.
+                    () = self.wait_until_superseded(&replica), if is_read_at_leader => Err(Error::Unknown),
+                }
             } else {
                 self.forward(group, read_from, request.clone(), deadline).await
             };
             let result = match result {
-                Err(Error::Damaged) if read_from == ReadFrom::AnyReplica => {
+                Err(Error::Damaged) => {
                     let asking: BoxFuture<'_, _> =
-                        Box::pin(ask_each_replica(self, group, &request, deadline));
+                        Box::pin(damaged_reads::read_elsewhere(self, group, read_from, request, deadline));
                     asking.await
                 }
                 result => result,
@@ -195,6 +186,12 @@ impl Node {
             listed.zip(replica.served_term()).is_some_and(|((_, listed), served)| listed > served)
         };
         self.is_impaired() && (replica.group.is_transferring_leadership() || has_successor())
+    }
+
+    async fn wait_until_superseded(&self, replica: &Replica) {
+        while !self.is_superseded(replica) {
+            tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+        }
     }
 
     /// Whether a partition goes on without this node's replica: its disk is stalled, or its link to the leader is cut.
@@ -262,8 +259,11 @@ impl Node {
             let stale = || Error::unavailable(format!("the replica on node {} is out of date", self.id()));
             return self.is_readable(replica).then_some(()).ok_or_else(stale);
         }
+        let asked_ms = self.monotonic_ms();
         let leads = replica.is_serving() && replica.group.read_barrier().await;
         if leads && replica.wait_until_applied().await && replica.is_serving() {
+            let index = replica.applied_index();
+            replica.freshness.record(ReadIndex { asked_ms, index }, index);
             return Ok(());
         }
         Err(self.not_leader())

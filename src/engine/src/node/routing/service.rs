@@ -53,7 +53,7 @@ fn time_to_answer(answer_by_ms: u64, left: Duration, now_ms: u64) -> Duration {
 async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> {
     let unknown = |error| Status::invalid_argument(format!("this node does not know the operation: {error}"));
     let request = AnyRequest::from_message(&call.operation).map_err(unknown)?;
-    let (group, is_write) = (GroupId(call.group), request.is_write());
+    let group = GroupId(call.group);
     let now_ms = node.now_ms();
     let result = match time_left(call.deadline_ms, call.begin_ms, now_ms) {
         None => Err(Error::unavailable("the call arrived too late")),
@@ -74,11 +74,11 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
     // Older versions cannot decode the error `Damaged`.
     let is_mixed = || node.catalog().format < format::REPAIRS;
     let result = result.map_err(|error| if is_mixed() { error.or_unavailable() } else { error });
-    let written = is_write.then(|| node.running_replica(group)).flatten();
+    let served_by = result.is_ok().then(|| node.running_replica(group)).flatten();
     Ok(CallResponse {
         result: result.unwrap_or_else(encode_error),
         id: 0,
-        applied_index: written.map_or(0, |replica| replica.applied_index()),
+        applied_index: served_by.map_or(0, |replica| replica.applied_index()),
     })
 }
 

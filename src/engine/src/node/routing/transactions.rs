@@ -82,7 +82,7 @@ impl Node {
     ) -> Result<StepResult, Error> {
         let finishes = matches!(step, TransactionStep::Resolve { .. } | TransactionStep::Finish { .. });
         let find = || if finishes { self.partition_of_locks(key) } else { self.partition_of(key) };
-        self.route(attempts, ReadFrom::Leader, find, step).await
+        self.route(attempts, ReadFrom::Leader, find, &step).await
     }
 
     /// Gets an attempt's outcome from its deciding partition: its commit, if there is one. If nothing is
@@ -153,7 +153,7 @@ impl Node {
     /// When the oldest lock in the partition of a key was taken, ms since 1970.
     pub(crate) async fn oldest_lock(&self, key: &[u8]) -> Result<Option<u64>, Error> {
         let mut attempts = Attempts::for_read(Instant::now());
-        self.route(&mut attempts, GetOldestLock.read_from(), || self.partition_of_locks(key), GetOldestLock)
+        self.route(&mut attempts, GetOldestLock.read_from(), || self.partition_of_locks(key), &GetOldestLock)
             .await
     }
 

@@ -16,7 +16,8 @@ use watertable_raft::read_partition_state;
 use watertable_storage::Items;
 
 use super::{
-    items::{ForwardedWrites, key_of},
+    client_reads::{self, ClientRead},
+    items::key_of,
     partition::{PartitionRequest, ReadFrom},
 };
 use crate::node::{Error, Node, replica::handle::Replica};
@@ -33,6 +34,9 @@ pub(crate) struct SearchPage {
     pub range: KeyRange,
     /// Other pages have found enough items within this distance.
     pub distance_max: f64,
+    /// Whether to see every write acknowledged before. Since format 18; older versions skip it.
+    #[serde(default)]
+    pub consistent: bool,
 }
 
 impl SearchPage {
@@ -50,20 +54,26 @@ impl SearchPage {
     }
 }
 
+impl ClientRead for SearchPage {
+    fn with_consistency(self, consistent: bool) -> Self {
+        Self { consistent, ..self }
+    }
+}
+
 impl PartitionRequest for SearchPage {
     fn read_from(&self) -> ReadFrom {
-        ReadFrom::AnyReplica
+        ReadFrom::for_consistency(self.consistent)
     }
 
-    fn min_index(&self, forwarded: &ForwardedWrites) -> u64 {
-        forwarded.index_of_range(&self.range)
+    fn for_any_replica(&self) -> Option<Self> {
+        Some(self.clone().with_consistency(false))
     }
 
     async fn handle(self, node: &Node, replica: &Replica) -> Result<NeighborPage, Error> {
         if part_of(&self.range, replica.range).as_ref() != Some(&self.range) {
             return Err(Error::Moved);
         }
-        node.ensure_readable(replica, false).await?;
+        node.ensure_readable(replica, self.consistent).await?;
         let group = replica.group.id();
         let page = async { node.read_page(replica.table, move |items| self.read(items, group)).await? };
         replica.read_items(&[], page).await
@@ -89,7 +99,8 @@ pub(crate) async fn search(
         while reading.len() < pages_at_once
             && let Some(range) = unread.pop_front()
         {
-            let request = SearchPage { search: search.clone(), range, distance_max: nearest.distance_max() };
+            let distance_max = nearest.distance_max();
+            let request = SearchPage { search: search.clone(), range, distance_max, consistent: false };
             reading.push(read_page(node, request));
         }
         let Some((range, result)) = reading.next().await else { break };
@@ -114,7 +125,7 @@ pub(crate) async fn search(
 
 async fn read_page(node: &Node, request: SearchPage) -> (KeyRange, Result<NeighborPage, Error>) {
     let range = request.range.clone();
-    let result = node.send_by_key(key_of(&range.0), request).await;
+    let result = client_reads::send(node, key_of(&range.0), request).await;
     (range, result)
 }
 

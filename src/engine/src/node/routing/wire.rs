@@ -25,7 +25,13 @@ use watertable_core::{
 };
 use watertable_objects as objects;
 
-use super::{broadcast, catalog, partition, request::*, vectors::SearchPage};
+use super::{
+    broadcast, catalog,
+    damaged_reads::{GetReadIndex, WaitForIndex},
+    partition,
+    request::*,
+    vectors::SearchPage,
+};
 use crate::{
     node::{
         Error, GetCoverage, Node,
@@ -155,6 +161,9 @@ requests! {
         Digest(GetDigest) -> Digest(DigestState),
         Distrust(Distrust) -> Filled(#[serde(skip)] ()),
         SearchVectors(SearchPage) -> Neighbors(NeighborPage),
+        // Since format 18:
+        ReadIndex(#[serde(skip)] GetReadIndex) -> Mark(u64),
+        WaitForIndex(WaitForIndex) -> Filled(#[serde(skip)] ()),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),
@@ -193,13 +202,23 @@ impl AnyRequest {
         matches!(self, Self::Write(_) | Self::Step(_))
     }
 
+    /// Whether it is a client's read that sees every acknowledged write.
+    pub(crate) fn is_consistent_read(&self) -> bool {
+        match self {
+            Self::Get(GetItems { consistent, .. })
+            | Self::Read(ItemPageRequest { consistent, .. })
+            | Self::SearchVectors(SearchPage { consistent, .. }) => *consistent,
+            _ => false,
+        }
+    }
+
     /// Whether its response holds one item at most, so that it can share a stream with other calls.
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Write(WriteItems(writes)) => writes.len() == 1,
             Self::Step(step) => step.writes().iter().filter(|write| write.may_return_item()).count() <= 1,
             Self::Get(GetItems { keys, .. }) => keys.len() == 1,
-            Self::Leader(_) => true,
+            Self::Leader(_) | Self::ReadIndex(_) | Self::WaitForIndex(_) => true,
             _ => false,
         }
     }
