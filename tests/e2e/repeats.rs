@@ -1,9 +1,10 @@
 //! Writes that are sent again, as SDKs do if they get no answer: each is done once, even if the leader changes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use watertable::client::NewTable;
 
 use crate::support::cluster::{Cluster, Node, until};
 use crate::support::history::key_in_each;
@@ -117,6 +118,55 @@ async fn each_call_counts_once_however_often_it_is_sent() {
     assert_eq!(attempt(&cluster.nodes[0], "six", "PutItem", &other).await, (200, json!({})));
     let get = json!({"TableName": "repeats", "Key": {"id": {"S": "other"}}, "ConsistentRead": true});
     assert!(cluster.nodes[0].dynamodb("GetItem", &get.to_string()).1["Item"].is_object());
+}
+
+/// One node with a table of one partition.
+async fn single_partition() -> Cluster {
+    let cluster = Cluster::start(1).await;
+    let table = NewTable { partitions: 1, ..sample::table("repeats", None) };
+    cluster.client().create_table(&table).await.expect("a table");
+    cluster.everywhere(&table.name).await;
+    cluster
+}
+
+/// Adds 1 to a counter, and returns the sum in the response.
+fn increment(node: &Node, headers: &str) -> Value {
+    let add = json!({"TableName": "repeats", "Key": {"id": {"S": "count"}}, "UpdateExpression": "ADD n :one",
+        "ExpressionAttributeValues": {":one": {"N": "1"}}, "ReturnValues": "UPDATED_NEW"});
+    let (status, mut response) = node.dynamodb_with(headers, "UpdateItem", &add.to_string());
+    assert_eq!(status, 200, "{response}");
+    response["Attributes"]["n"]["N"].take()
+}
+
+#[tokio::test]
+async fn a_retry_of_the_sdk_for_php_counts_once() {
+    let cluster = single_partition().await;
+    for (call, retries, sum) in [("one", 0, "1"), ("one", 1, "1"), ("two", 1, "2"), ("two", 0, "2")] {
+        let headers = format!("aws-sdk-invocation-id: {call}\r\naws-sdk-retry: {retries}/0\r\n");
+        assert_eq!(increment(&cluster.nodes[0], &headers), sum, "{call} after {retries} retries");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_retry_counts_once_after_many_bytes_and_a_restart() {
+    let mut cluster = single_partition().await;
+    let headers = "amz-sdk-invocation-id: before-the-restart\r\n";
+    let began = Instant::now();
+    assert_eq!(increment(&cluster.nodes[0], headers), "1");
+    let client = cluster.client();
+    let text = sample::s("x".repeat(390_000));
+    for number in 0..256 {
+        let large = sample::item([("id", sample::s(number.to_string())), ("text", text.clone())]);
+        client.put_item(&sample::table_name("repeats"), &large, Default::default()).await.expect("a write");
+    }
+    // After an orderly stop, no entry is applied again.
+    cluster.nodes[0].signal_stop();
+    assert!(cluster.nodes[0].stopped().await.success());
+    cluster.start_node(0);
+    cluster.ready().await;
+    let sum = increment(&cluster.nodes[0], headers);
+    assert!(sum == "1" || began.elapsed() > Duration::from_secs(180), "{sum}");
 }
 
 #[tokio::test]

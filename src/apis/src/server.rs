@@ -16,6 +16,7 @@ mod deadline;
 mod discovery;
 mod endpoint;
 mod grpc_health;
+mod invocation;
 mod probes;
 mod refused;
 mod services;

@@ -87,7 +87,7 @@ pub use crate::model::id::DueTicket;
 pub use crate::model::index::{Expiry, Index, IndexLocation, Indexes};
 pub use apply::{ApplyOutcome, ShardState, State, record_calls};
 pub use attempt::{StepContext, TransactionAttempt};
-pub use calls::RecentCalls;
+pub use calls::{CallsPage, RecentCalls};
 pub use capacity::{Units, read_units, write_units};
 pub use collection::{CollectionResize, collection_bytes, collection_key};
 pub use decision::{DECISION_RETENTION_MS, Decision, DecisionKeys, former_decisions, is_old_decision};

@@ -1,7 +1,8 @@
 //! The calls whose writes were applied recently. The state machine records them; the leader looks up retries.
 //!
-//! A replica that starts reads its calls from the end of its log backwards. If it meets damage there, it starts all the same,
-//! because the repair of the log needs the replica. It then knows only the later calls, until the rest can be read.
+//! A replica that starts reads its calls from the last three minutes of its log, backwards. If it meets damage there, it
+//! starts all the same, because the repair of the log needs the replica. It then knows only the later calls, until the rest can
+//! be read.
 
 use std::{
     io,
@@ -17,8 +18,6 @@ use watertable_log::Log;
 
 /// Log entries per read when a replica starts. The log is read from its end backwards.
 const ENTRIES_PER_READ: u64 = 16;
-/// No more is read after this many bytes: the node's start waits for it.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The calls whose writes were applied recently. Clones share them.
 #[derive(Clone, Default)]
@@ -42,8 +41,6 @@ struct Unread {
     newest_ms: u64,
     /// Entries that are older than this are not needed, ms since 1970.
     oldest_ms: u64,
-    /// How many bytes the later entries have.
-    bytes_read: usize,
 }
 
 impl From<RecentCalls> for SharedCalls {
@@ -61,7 +58,6 @@ impl SharedCalls {
             end: applied.index + 1,
             newest_ms: state.now_ms,
             oldest_ms: state.now_ms.saturating_sub(RecentCalls::RETENTION_MS),
-            bytes_read: 0,
         };
         let (calls, unread) = read_backwards(log, group, everything)?;
         Ok(Self(Arc::new(Shared { calls: Mutex::new(calls), unread: Mutex::new(unread) })))
@@ -106,9 +102,9 @@ impl SharedCalls {
 /// Returns the calls that can be read, and what is left unread because of damage.
 fn read_backwards(log: &Log, group: GroupId, mut rest: Unread) -> io::Result<(RecentCalls, Option<Unread>)> {
     let floor = log.state(group).and_then(|state| state.floor).map_or(0, |floor| floor.index + 1);
-    let mut batches = Vec::new();
+    let mut calls = RecentCalls::ending_at(rest.newest_ms);
     let mut has_met_damage = false;
-    while rest.end > floor && rest.bytes_read < BYTES_MAX && rest.newest_ms > rest.oldest_ms {
+    while rest.end > floor && rest.newest_ms >= rest.oldest_ms && !calls.is_full() {
         let from = floor.max(rest.end.saturating_sub(ENTRIES_PER_READ));
         let entries = match log.read(group, from, rest.end, usize::MAX) {
             Err(error) if error.is_unreadable() => {
@@ -120,18 +116,14 @@ fn read_backwards(log: &Log, group: GroupId, mut rest: Unread) -> io::Result<(Re
         let first_ms = entries.iter().find_map(|(_, entry)| entry::time_of(entry));
         rest.end = from;
         rest.newest_ms = first_ms.map_or(rest.newest_ms, |first_ms| first_ms.min(rest.newest_ms));
-        rest.bytes_read += entries.iter().map(|(_, entry)| entry::uncompressed_len(entry)).sum::<usize>();
-        batches.push(entries);
-    }
-    let has_read_all = rest.end == rest.first;
-    let mut calls = if has_read_all { RecentCalls::default() } else { RecentCalls::since(rest.newest_ms) };
-    for (at, bytes) in batches.into_iter().rev().flatten() {
-        if entry::time_of(&bytes).is_some() {
+        for (at, bytes) in entries.into_iter().filter(|(_, entry)| entry::time_of(entry).is_some()) {
             let recorded = entry::Entry::decode(bytes)
                 .and_then(|entry| partition::record_calls(at.index, entry, &mut calls));
             recorded.map_err(|error| io::Error::other(format!("entry {at}: {error}")))?;
         }
     }
+    let has_read_all = rest.end == rest.first;
+    calls.extend_back_to(if has_read_all { 0 } else { rest.newest_ms });
     Ok((calls, has_met_damage.then_some(rest)))
 }
 

@@ -22,7 +22,7 @@ use watertable_engine::{
     operations::batch::FirstAttempt,
 };
 
-use super::services;
+use super::{invocation, services};
 use crate::{
     aws::{
         compression::{accepted, decompress, is_compressed},
@@ -40,8 +40,6 @@ const HEAVY_BYTES_MIN: usize = 128 * 1024;
 
 // A name that is given as text is parsed at every use.
 static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
-static INVOCATION_ID: HeaderName = HeaderName::from_static("amz-sdk-invocation-id");
-static ATTEMPT: HeaderName = HeaderName::from_static("amz-sdk-request");
 static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 #[derive(Clone)]
@@ -271,18 +269,9 @@ pub(super) fn target(headers: &HeaderMap) -> &str {
 /// invocation id and body with every attempt. The body is part of our id, because a recorded request may be replayed with
 /// another body.
 fn call_of(parts: &Parts, body: &[u8]) -> Option<(CallId, u32)> {
-    let (name, number) = named_attempt(&parts.headers)?;
+    let (name, number) = invocation::named_attempt(&parts.headers)?;
     let is_first = parts.extensions.get::<FirstAttempt>().is_some();
     Some((CallId::of(name.as_bytes(), body), if is_first { 1 } else { number }))
-}
-
-/// An SDK's invocation id, and its number of this attempt.
-pub(super) fn named_attempt(headers: &HeaderMap) -> Option<(&HeaderValue, u32)> {
-    let id = headers.get(&INVOCATION_ID)?;
-    let attempt = headers.get(&ATTEMPT).and_then(|request| request.to_str().ok());
-    let mut parts = attempt.unwrap_or_default().split(';').map(str::trim);
-    let number = parts.find_map(|part| part.strip_prefix("attempt=")?.parse().ok());
-    Some((id, number.unwrap_or(1)))
 }
 
 /// The fault to report for a rejected request. DynamoDB reports invalid JSON first, but not a missing body; so do we, if

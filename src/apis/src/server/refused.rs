@@ -14,7 +14,7 @@ use axum::http::{HeaderValue, Response, StatusCode, header, request::Parts};
 use tonic::{Code, Status};
 use watertable_core::model::id::CallId;
 
-use super::endpoint;
+use super::{endpoint, invocation};
 use crate::{aws::response::Unavailable, grpc};
 
 /// How many calls are remembered: about a megabyte.
@@ -34,7 +34,7 @@ impl BatchAttempt {
         let (name, number) = match head.uri.path() {
             "/watertable.v1.Items/BatchWriteItem" => grpc::named_attempt(&head.headers)?,
             "/" if endpoint::target(&head.headers).ends_with(".BatchWriteItem") => {
-                endpoint::named_attempt(&head.headers)?
+                invocation::named_attempt(&head.headers)?
             }
             _ => return None,
         };

@@ -22,8 +22,8 @@ use std::{
 use futures::future::try_join_all;
 use watertable_core::{
     catalog::{Catalog, Partition, Split},
-    model::id::GroupId,
-    partition::RecentCalls,
+    model::{format, id::GroupId},
+    partition::{CallsPage, RecentCalls},
 };
 use watertable_raft::{Children, LogStore, read_present_state};
 
@@ -34,12 +34,14 @@ use crate::node::{
     routing::{
         broadcast::NodeRequest,
         partition::{PartitionRequest, ReadFrom},
-        request::{GetDurable, GetRecentCalls},
+        request::{GetCallsPage, GetDurable, GetRecentCalls},
     },
 };
 
 /// How often a child checks whether it still needs the calls of its ancestors.
 const CALLS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How many calls of an ancestor are fetched at once: about 1 MB. A busy partition has millions.
+const PAGE_CALLS_MAX: usize = 64 * 1024;
 
 /// Gives birth to the children of a replica that has applied its seal. Returns `false` if the disk is too full for their
 /// logs.
@@ -135,7 +137,20 @@ async fn keep_inherited_calls(node: Node, replica: Arc<Replica>) {
 }
 
 async fn fetch_calls(node: &Node, group: GroupId) -> Result<CallsOf, Error> {
-    Ok((group, node.send(group, GetRecentCalls).await?.into()))
+    let mut calls = RecentCalls::default();
+    if node.catalog().format < format::FRESH_READS {
+        calls.add_page(node.send(group, GetRecentCalls).await?);
+        return Ok((group, calls.into()));
+    }
+    let mut after = None;
+    loop {
+        let page = node.send(group, GetCallsPage { after }).await?;
+        after = page.last_key();
+        calls.add_page(page);
+        if after.is_none() {
+            return Ok((group, calls.into()));
+        }
+    }
 }
 
 fn recent_ancestors(node: &Node, catalog: &Catalog, replica: &Replica) -> Vec<GroupId> {
@@ -157,13 +172,27 @@ impl PartitionRequest for GetRecentCalls {
         ReadFrom::AnyReplica
     }
 
-    async fn handle(self, _: &Node, replica: &Replica) -> Result<RecentCalls, Error> {
-        if replica.calls.are_some_hidden() {
-            return Err(Error::Damaged);
-        }
-        let behind = || Error::unavailable("the replica has not applied its seal yet");
-        has_applied_seal(replica).then(|| replica.calls.lock().clone()).ok_or_else(behind)
+    async fn handle(self, _: &Node, replica: &Replica) -> Result<CallsPage, Error> {
+        calls_page(replica, None, usize::MAX)
     }
+}
+
+impl PartitionRequest for GetCallsPage {
+    fn read_from(&self) -> ReadFrom {
+        ReadFrom::AnyReplica
+    }
+
+    async fn handle(self, _: &Node, replica: &Replica) -> Result<CallsPage, Error> {
+        calls_page(replica, self.after, PAGE_CALLS_MAX)
+    }
+}
+
+fn calls_page(replica: &Replica, after: Option<u64>, calls_max: usize) -> Result<CallsPage, Error> {
+    if replica.calls.are_some_hidden() {
+        return Err(Error::Damaged);
+    }
+    let behind = || Error::unavailable("the replica has not applied its seal yet");
+    has_applied_seal(replica).then(|| replica.calls.lock().page(after, calls_max)).ok_or_else(behind)
 }
 
 impl NodeRequest for GetDurable {

@@ -89,9 +89,16 @@ pub(crate) struct GetCheckpoint(pub ReaderId);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetSealedCheckpoint(pub ReaderId);
 
-/// Reads the recent calls of a sealed partition.
+/// Reads all recent calls of a sealed partition at once. It is sent only before format 18.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetRecentCalls;
+
+/// Reads a page of the recent calls of a sealed partition. Since format 18.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetCallsPage {
+    /// The last key of the page before; `None`: this is the first page.
+    pub after: Option<u64>,
+}
 
 /// Asks a node where a stream's shards have rolled over after a time, ms since 1970, in its replicas.
 #[derive(Clone, Debug, Serialize, Deserialize)]

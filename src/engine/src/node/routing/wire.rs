@@ -17,8 +17,8 @@ use watertable_core::{
         id::{GroupId, NodeId, Position},
     },
     partition::{
-        Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, NeighborPage, Page,
-        ProjectedItem, RecentCalls, StepResult, TransactionStep,
+        CallsPage, Checkpoint, IndexFeedBatch, IndexFeedPosition, IndexSize, ItemWriteOutput, NeighborPage,
+        Page, ProjectedItem, StepResult, TransactionStep,
     },
     planner::Plan,
     stream::{Coverage, Cursor, Rollover},
@@ -142,7 +142,7 @@ requests! {
         OldestLock(#[serde(skip)] GetOldestLock) -> OldestLock(Option<u64>),
         // Since format 10:
         SealedCheckpoint(GetSealedCheckpoint) -> Progress(Option<Checkpoint>),
-        RecentCalls(#[serde(skip)] GetRecentCalls) -> RecentCalls(RecentCalls),
+        RecentCalls(#[serde(skip)] GetRecentCalls) -> RecentCalls(CallsPage),
         // Since format 11:
         Mark(Mark) -> Mark(u64),
         Fill(Fill) -> Filled(#[serde(skip)] ()),
@@ -162,6 +162,7 @@ requests! {
         Distrust(Distrust) -> Filled(#[serde(skip)] ()),
         SearchVectors(SearchPage) -> Neighbors(NeighborPage),
         // Since format 18:
+        CallsPage(GetCallsPage) -> RecentCalls(CallsPage),
         ReadIndex(#[serde(skip)] GetReadIndex) -> Mark(u64),
         WaitForIndex(WaitForIndex) -> Filled(#[serde(skip)] ()),
     }
