@@ -1,7 +1,8 @@
 //! Checks the rules that Clippy cannot: which module may import which, that `core` is pure, and that nothing blocks the
-//! threads that carry Raft. It reads the sources as text.
+//! threads that carry Raft. [`variants`] checks the formats. It reads the sources as text.
 
 mod source;
+mod variants;
 
 use std::{fs, path::Path};
 
@@ -130,23 +131,30 @@ const BLOCKING: &[&str] = &[
     "block_on(",
 ];
 
-#[test]
-fn the_sources_follow_the_rules() {
-    let (mut findings, mut checked) = (Vec::new(), 0);
-    let mut folders =
-        ["src", "simulation/src"].map(|it| Path::new(env!("CARGO_MANIFEST_DIR")).join(it)).to_vec();
+/// The Rust files below a folder, by their paths from the repository's root.
+fn source_files(folder: &str) -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut folders = vec![root.join(folder)];
+    let mut files = Vec::new();
     while let Some(folder) = folders.pop() {
-        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-            let name = path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_string_lossy().into_owned();
+        for path in fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path()) {
+            let name = path.strip_prefix(root).expect("it is below the root").to_string_lossy().into_owned();
             if path.is_dir() {
                 folders.push(path);
             } else if name.ends_with(".rs") {
-                findings.extend(check(&name, &fs::read_to_string(path).unwrap()));
-                checked += 1;
+                files.push(name);
             }
         }
     }
-    assert!(checked > 100, "the sources were not found");
+    files
+}
+
+#[test]
+fn the_sources_follow_the_rules() {
+    let files = [source_files("src"), source_files("simulation/src")].concat();
+    assert!(files.len() > 100, "the sources were not found");
+    let read = |name: &String| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
+    let findings: Vec<String> = files.iter().flat_map(|name| check(name, &read(name))).collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }
 
