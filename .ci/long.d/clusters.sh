@@ -37,7 +37,7 @@ run_upgrade() {
         part "upgrade from $release" tests/upgrade/rolling "$release" --program "$programs/watertable"
     done
     # `follow` is new in 0.3.
-    for release in 0.3 0.4; do
+    for release in 0.3 0.4 0.5; do
         part "upgrade of a copy from $release" tests/upgrade/copies "$release" --program "$programs/watertable"
     done
     run_extra_suite sinks/upgrade

@@ -10,7 +10,7 @@ import tomllib
 from harness.nodes import ROOT
 
 # The commit of each release, oldest first.
-RELEASES = {"0.2": "999931f", "0.3": "a373449", "0.4": "b4cc58f5"}
+RELEASES = {"0.2": "999931f", "0.3": "a373449", "0.4": "b4cc58f5", "0.5": "48fddbbc"}
 LATEST_RELEASE = list(RELEASES)[-1]
 
 
