@@ -118,7 +118,7 @@ async fn every_node_of_three_does_every_operation() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn eventual_reads_see_what_their_node_has_acknowledged() {
+async fn default_reads_see_the_last_write_under_load() {
     let new = sample::table("own-writes", None);
     let (cluster, _) = begin(&new).await;
     let (node, table) = (&At(cluster.client_of(0)), &new.name);
@@ -142,9 +142,10 @@ async fn eventual_reads_see_what_their_node_has_acknowledged() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_first_read_from_a_follower_misses_nothing_that_it_has_logged() {
+async fn the_first_local_read_from_a_follower_misses_nothing_that_it_has_logged() {
     let new = NewTable { partitions: 1, ..sample::table("unread", None) };
     let (mut cluster, client) = begin(&new).await;
+    cluster.use_local_reads(&new.name).await;
     let leader = cluster.leader_of(&client, &new.name, 0).await;
     cluster.kill((leader + 2) % 3); // so the other follower logs each write before it is acknowledged
     let (leader, follower) = (At(cluster.client_of(leader)), At(cluster.client_of((leader + 1) % 3)));
@@ -414,10 +415,8 @@ async fn calls_end_at_their_deadline() {
     assert!([Kind::Unavailable, Kind::Unknown].contains(&error.kind()), "{error:?}");
     let error = hurried.get_item(&new.name, &key(id.as_str()), true).await.expect_err("no quorum");
     assert_eq!(error.kind(), Kind::Unavailable, "{error:?}");
-    // The node can still read its own replica.
-    let read =
-        cluster.client_of(0).get_item(&new.name, &key(id.as_str()), false).await.expect("an eventual read");
-    assert_eq!(read, Some(key(id.as_str())));
+    let error = hurried.get_item(&new.name, &key(id.as_str()), false).await.expect_err("no quorum");
+    assert_eq!(error.kind(), Kind::Unavailable, "{error:?}");
     cluster.start_node(1);
     cluster.start_node(2);
     cluster.ready().await;

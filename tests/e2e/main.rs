@@ -28,6 +28,7 @@ mod connections;
 mod consumer_returns;
 mod consumers;
 mod corpus;
+mod default_reads;
 mod demo;
 mod deprecated;
 mod discard;

@@ -239,7 +239,7 @@ async fn a_flipped_byte_in_a_sealed_segment_is_found_and_named() {
     assert!(log.contains("does not match") || log.contains("checksum"), "the log does not say what is wrong");
 }
 
-/// Scans a table without consistent reads, so that a node answers from its own replicas.
+/// Scans a table without consistent reads, so that a node answers from its own replicas if the table has local reads.
 async fn eventual_scan(client: &Client, table: &Table) -> BTreeMap<ItemKey, Item> {
     let polling = Polling::begin();
     loop {
@@ -305,6 +305,7 @@ async fn a_damaged_item_store_is_put_aside_and_rebuilt() {
     let names: Vec<_> = aside.map(|entry| entry.expect("an entry").file_name()).collect();
     assert!(names.iter().any(|name| name.to_string_lossy().contains("quarantined-")), "{names:?}");
     // Without the other nodes, it has everything.
+    cluster.use_local_reads(&table.name).await;
     cluster.level(2).await;
     cluster.kill(0);
     cluster.kill(1);
@@ -356,6 +357,7 @@ fn rotten(at: u64) -> Item {
 /// Writes a table of large items and damages them on the last node; returns when that node has logged `said`.
 async fn with_rotten_items(nodes: usize, said: &str) -> Cluster {
     let (mut cluster, client, table) = begin(nodes, "rotten", 2).await;
+    cluster.use_local_reads(&table.name).await;
     for at in 0..ROTTEN {
         client.put_item(&table.name, &rotten(at), WriteOptions::default()).await.expect("a write");
     }

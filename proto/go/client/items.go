@@ -19,7 +19,7 @@ type With struct {
 type Read struct {
 	Projection string
 	Names      map[string]string
-	Eventual   bool // whether any replica may answer. An index is read so unless Consistent is set
+	Eventual   bool // whether the table's local reads apply. An index is read so unless Consistent is set
 
 	// The rest is for Query and Scan.
 	Values            Item

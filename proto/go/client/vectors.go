@@ -110,7 +110,7 @@ func (t *Table) CreateVectorIndex(ctx context.Context, index VectorIndex) error 
 	return t.nodes.call(ctx, "Tables/CreateIndex", request, &v1.CreateIndexResponse{}, write, nil)
 }
 
-// SearchVectors returns the items of a vector index that are nearest to a vector, nearest first. It is eventually consistent.
+// SearchVectors returns the items of a vector index that are nearest to a vector, nearest first.
 func (t *Table) SearchVectors(ctx context.Context, index string, vector []float32, options ...Search) ([]SearchResult, error) {
 	var e encoder
 	search := only(&e, options)

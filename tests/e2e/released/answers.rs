@@ -12,7 +12,7 @@ pub const MAPPINGS: &str = "/2015-03-31/event-source-mappings/";
 /// A longer string is replaced by its digest, so that the recorded files stay readable.
 const STRING_BYTES_MAX: usize = 1000;
 
-/// Scans are eventually consistent, so that they show the replicas of the entry node. These must be level.
+/// Before 0.6, the scans show the replicas of the entry node. These must be level.
 pub async fn collect(nodes: &Deployment) -> Value {
     let mut answers = json!({ "ListTables": nodes.call("ListTables", json!({})).await });
     for table in list(&answers["ListTables"]["TableNames"]).to_vec() {

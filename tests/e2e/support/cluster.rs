@@ -256,6 +256,16 @@ impl Cluster {
         known.expect("a node runs")
     }
 
+    /// Has each node serve the default reads of a table from its own replicas. All nodes must run.
+    pub async fn use_local_reads(&self, name: &TableName) {
+        self.client().set_local_reads(name, true).await.expect("local reads");
+        for at in 0..self.nodes.len() {
+            let client = self.client_of(at);
+            let is_on = async || client.describe_table(name).await.ok()?.has_local_reads.then_some(());
+            until("the node having local reads", is_on).await;
+        }
+    }
+
     /// Waits until a node has applied everything that the running nodes have logged at this moment.
     pub async fn level(&self, at: usize) {
         let mut newest: BTreeMap<u64, u64> = BTreeMap::new();

@@ -334,7 +334,7 @@ class Table:
         names: Names = None,
         projection: str | None = None,
     ) -> list[SearchResult]:
-        """The items of a vector index that are nearest to a vector, nearest first. It is eventually consistent.
+        """The items of a vector index that are nearest to a vector, nearest first.
 
         `vector`: any sequence of numbers, also a numpy array.
         `top_k`: how many items to find, 1 to 100.

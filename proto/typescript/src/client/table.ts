@@ -280,7 +280,7 @@ export class Table<T = Item> {
         return onePage(options.cursor, this.#scanning({ ...options, pageSize: options.limit }));
     }
 
-    /** The items of a vector index that are nearest to a vector, nearest first. It is eventually consistent. */
+    /** The items of a vector index that are nearest to a vector, nearest first. */
     async searchVectors(
         indexName: string,
         vector: readonly number[] | Float32Array | Float64Array,
