@@ -150,6 +150,25 @@ async fn every_kind_of_read_sees_the_write_just_before_it_at_every_node() {
 }
 
 #[tokio::test]
+async fn a_query_returns_the_same_long_page_at_every_node() {
+    let cluster = begin().await;
+    for at in 0..5 {
+        let item =
+            json!({"id": {"S": "ada"}, "at": {"N": at.to_string()}, "text": {"S": "x".repeat(50_000)}});
+        must(&cluster.nodes[0], "PutItem", &json!({"TableName": TABLE, "Item": item}));
+    }
+    for (limit, count) in [(None, 5), (Some(2), 2), (Some(3), 3), (Some(4), 4)] {
+        let query = json!({"TableName": TABLE, "KeyConditionExpression": "id = :id", "Limit": limit,
+            "ExpressionAttributeValues": {":id": {"S": "ada"}}});
+        for node in &cluster.nodes {
+            let page = must(node, "Query", &query);
+            assert_eq!(page["Count"], count);
+            assert_eq!(page["LastEvaluatedKey"].is_object(), limit.is_some());
+        }
+    }
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn a_node_without_a_majority_serves_no_read_after_five_seconds() {
     let mut cluster = begin().await;

@@ -41,6 +41,11 @@ pub(super) fn key_of(bound: &Bound<Bytes>) -> &[u8] {
     }
 }
 
+/// Whether a range of stored keys has only one partition key.
+fn is_query((from, to): &KeyRange) -> bool {
+    table_and_hash(key_of(from)) == table_and_hash(key_of(to))
+}
+
 pub(crate) fn parse_key(key: &[u8]) -> Result<(TableId, u64), Error> {
     table_and_hash(key).ok_or_else(|| Error::internal("could not route a request", &"malformed stored key"))
 }
@@ -89,6 +94,13 @@ impl PartitionRequest for GetItems {
     }
 }
 
+impl ItemPageRequest {
+    /// Whether its page has little more than one item can have.
+    pub(super) fn is_short(&self) -> bool {
+        self.limits.bytes_max <= SHORT_PAGE.bytes_max && self.select.fetch.is_none()
+    }
+}
+
 impl ClientRead for ItemPageRequest {
     fn with_consistency(self, consistent: bool) -> Self {
         Self { consistent, ..self }
@@ -108,9 +120,9 @@ impl PartitionRequest for ItemPageRequest {
         if part_of(&self.range, replica.range).is_none_or(|part| part != self.range) {
             return Err(Error::Moved);
         }
+        let is_query = is_query(&self.range);
         let ItemPageRequest { range: (from, to), reverse, limits, select, consistent } = self;
         node.ensure_readable(replica, consistent).await?;
-        let is_query = table_and_hash(key_of(&from)) == table_and_hash(key_of(&to));
         if is_query {
             replica.load.record_key(key_of(&from));
         }
@@ -436,7 +448,7 @@ impl Node {
     ) -> Result<Page, Error> {
         let (from, _) = range;
         let request = || ItemPageRequest { range: range.clone(), limits, ..read.clone() };
-        let mut page = client_reads::send(self, key_of(from), request()).await?;
+        let mut page = self.send_page(request()).await?;
         while page.ends_at_damage
             && let Some(rest) = damaged_pages::rest_of(&request(), &page)
         {
@@ -444,5 +456,24 @@ impl Node {
             page.append(reading.await?);
         }
         Ok(page)
+    }
+
+    /// Reads a page of one partition. Most queries find few items, and a call for a long page costs more than reading those. So a
+    /// query that another node serves first asks for a short page. If that is not all, the page is read again as a whole.
+    async fn send_page(&self, request: ItemPageRequest) -> Result<Page, Error> {
+        let (from, _) = request.range.clone();
+        let key = key_of(&from);
+        let leads = || {
+            let replica = self.partition_of(key).ok().and_then(|group| self.running_replica(group));
+            replica.is_some_and(|replica| replica.is_serving())
+        };
+        if is_query(&request.range) && request.select.fetch.is_none() && !request.is_short() && !leads() {
+            let limits = PageLimits { bytes_max: SHORT_PAGE.bytes_max, ..request.limits };
+            let short = client_reads::send(self, key, ItemPageRequest { limits, ..request.clone() }).await?;
+            if short.bytes < limits.bytes_max {
+                return Ok(short);
+            }
+        }
+        client_reads::send(self, key, request).await
     }
 }

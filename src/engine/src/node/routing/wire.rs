@@ -213,12 +213,13 @@ impl AnyRequest {
         }
     }
 
-    /// Whether its response holds one item at most, so that it can share a stream with other calls.
+    /// Whether its response holds about one large item at most, so that it can share a stream with other calls.
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Write(WriteItems(writes)) => writes.len() == 1,
             Self::Step(step) => step.writes().iter().filter(|write| write.may_return_item()).count() <= 1,
             Self::Get(GetItems { keys, .. }) => keys.len() == 1,
+            Self::Read(page) => page.is_short(),
             Self::Leader(_) | Self::ReadIndex(_) | Self::WaitForIndex(_) => true,
             _ => false,
         }
