@@ -48,6 +48,18 @@ def put_all(node, table, written):
 def create_brief(node, table):
     """Creates a table whose log is soon trimmed."""
     node.run("table", "create", table, "--key", "id:S", "--stream", "new-image", "--retention", "2s")
+    use_local_reads([node], table)
+
+
+def use_local_reads(nodes, table):
+    """Has each node read its own replica of a table, so that a test can look at that copy."""
+
+    def have_local_reads():
+        return all(node.json("table", "describe", table)["localReads"] for node in nodes)
+
+    if not have_local_reads():
+        nodes[0].run("table", "local-reads", table, "on")
+        until("the nodes have local reads", have_local_reads)
 
 
 def replicas(node, *tables):
@@ -84,7 +96,8 @@ def wait_until_applied(nodes, table):
 
 
 def wait_for_copies(nodes, table, written):
-    """Until the nodes have applied all writes so far, and return these items."""
+    """Until the nodes have applied all writes so far, and return these items from their own replicas."""
+    use_local_reads(nodes, table)
     wait_until_applied(nodes, table)
     for node in nodes:
         assert node.scan(table) == written

@@ -19,6 +19,7 @@ from damage import (
     stop,
     stopped,
     store_flags,
+    use_local_reads,
     wait_for_cuts,
     wait_for_repair,
     wait_until_well,
@@ -223,6 +224,7 @@ def damaged_follower(folder):
         first, behind = nodes[0], nodes[2]
         create_brief(first, "bad")
         first.create(KEPT, TableName="kept")
+        use_local_reads(nodes, "kept")
         for number in range(200):
             first.db.put_item(TableName="bad", Item=items(str(number), text=secrets.token_hex(1000))[0])
         until("it has the items", lambda: len(behind.scan("bad")) == 200 and behind.scan("kept") == KEPT)

@@ -53,7 +53,7 @@ def lose_encrypted_item(node, table, id):
 
 
 def readable_items(node, table, written):
-    """Those of the items that an eventually consistent read returns."""
+    """Those of the items that a default read returns."""
     client = without_retries(node)
     readable = []
     for item in written:

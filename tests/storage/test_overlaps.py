@@ -88,6 +88,27 @@ def test_overlapping_damage_in_different_items_is_repaired(tmp_path):
         wait_for_copies(nodes, "orders", written)
 
 
+@pytest.mark.parametrize("consistent", [False, True])
+def test_reads_at_the_leader_get_around_the_damage_of_every_replica(tmp_path, consistent):
+    """No replica can read the whole table, and none has room for a repair."""
+    with cluster(tmp_path / "nodes") as nodes:
+        written = fill(nodes, "orders")
+        ids = stored_order(nodes[0])
+        nodes[0].run("table", "local-reads", "orders", "off")
+        damaged = [item_with(id, written) for id in ids[50::100]]
+        with stopped(*nodes):
+            for node, item in zip(nodes, damaged, strict=True):
+                damage_item(node, item)
+                BadDisk(node).leave_no_room()
+
+        for node in nodes:
+            for item in damaged:
+                found = node.db.get_item(TableName="orders", Key={"id": item["id"]}, ConsistentRead=consistent)
+                assert found["Item"] == item
+            assert node.scan("orders", ConsistentRead=consistent) == written
+        assert all(metric(node, "storage_damaged") for node in nodes)
+
+
 def test_damage_in_the_last_items_of_a_file_does_not_cost_the_store(tmp_path):
     with cluster(tmp_path / "nodes") as nodes:
         written = fill(nodes, "orders")

@@ -63,7 +63,6 @@ class Table:
             unwritten = {TABLE: [{"PutRequest": {"Item": item}} for item in items[start : start + BATCH_ITEMS]]}
             while unwritten:
                 unwritten = self.cluster.call("BatchWriteItem", {"RequestItems": unwritten})["UnprocessedItems"]
-        # Each node searches its own replicas. So after this check, no replica lacks a stable item.
         for function in functions:
             self.check_every_vector(function)
 
