@@ -12,6 +12,7 @@ pub mod caught_up;
 mod chain;
 mod complete;
 mod counted_once;
+mod default_reads;
 pub mod delivered;
 mod empty_pages;
 mod erased;
@@ -62,7 +63,7 @@ use crate::{
 type Check = fn(&History, &mut Marks) -> Result<(), Violation>;
 
 /// Simple checks come first: if several fail, their messages are the most useful.
-const CHECKS: [Check; 31] = [
+const CHECKS: [Check; 32] = [
     expiry::check,
     retention::check,
     sequence_rises::check,
@@ -92,6 +93,7 @@ const CHECKS: [Check; 31] = [
     no_invention::check,
     stream_equals_table::check,
     strong_reads::check,
+    default_reads::check,
     order_per_key::check,
     linearizable::check,
 ];

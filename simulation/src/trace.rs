@@ -31,7 +31,7 @@ const SHOWN: &str = "off,simulation=debug,watertable=debug,turmoil=info";
 pub const REPLICAS_DIFFERED: &str = "path: replicas differed";
 
 /// Lines of nodes' logs that are counted, and as which mark.
-const COUNTED: [(&str, &str); 17] = [
+const COUNTED: [(&str, &str); 18] = [
     ("items differ", REPLICAS_DIFFERED),
     ("repaired the item store", "path: an item store was repaired"),
     ("repaired a segment of the log", "path: a segment was repaired"),
@@ -43,6 +43,7 @@ const COUNTED: [(&str, &str); 17] = [
     ("the writers of a table do not come back", "path: a busy table stopped waiting for its writers"),
     ("nobody reads from this follower", "path: a follower was not told of commits"),
     ("a commit needs the lazy follower", "path: a lazy follower was needed for a commit"),
+    ("serving a default read without a leader", "path: a default read was served without a leader"),
     ("a link is open", "path: two nodes used a link"),
     ("a link has fallen silent", "path: a link fell silent"),
     ("delivery of a shard is blocked", "path: delivery of a shard was blocked"),

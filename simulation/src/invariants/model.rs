@@ -252,9 +252,7 @@ impl Model {
                 self.stale(index, found);
             }
             Call::Read { consistent: false, found } => {
-                let back = self.dice.below(3) as usize;
-                let old = states.len().checked_sub(1 + back).and_then(|index| states[index].1.clone());
-                *found = (!self.dice.one_in(10)).then_some(old);
+                *found = (!self.dice.one_in(10)).then_some(before);
             }
             Call::Write { change, condition, outcome } => {
                 let unknown = *outcome == WriteOutcome::Unknown;

@@ -51,7 +51,7 @@ fn what_is_right_is_accepted_and_judged() {
     .map(|name| format!("invariant: {name}"));
     let judged = |mark: &str| mark.starts_with("invariant: ") && !elsewhere.iter().any(|other| other == mark);
     let invariants: Vec<_> = marks.0.iter().filter(|(mark, _)| judged(mark)).collect();
-    assert_eq!(invariants.len(), 14, "{invariants:?}");
+    assert_eq!(invariants.len(), 15, "{invariants:?}");
     assert!(invariants.iter().all(|(_, count)| **count > 1_000), "{invariants:?}");
     assert!(marks.0["linearizable: gave up"] < 20, "{marks:?}");
 }

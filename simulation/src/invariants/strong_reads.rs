@@ -32,7 +32,8 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
             for operation in &operations {
                 let Some(found) = strong(operation) else { continue };
                 *judged += 1;
-                versions.judge(operation, found).map_err(|why| format!("{}: {why}", show::key(&key)))?;
+                let verdict = versions.judge(operation, found, operation.begun);
+                verdict.map_err(|why| format!("{}: {why}", show::key(&key)))?;
             }
         }
         Ok(())
@@ -71,7 +72,8 @@ impl<'a> Line<'a> {
     }
 }
 
-struct Versions<'a> {
+/// What the operations on one key prove about its versions.
+pub(super) struct Versions<'a> {
     /// When each version certainly existed, by the number of its write.
     there: BTreeMap<u64, Micros>,
     /// The writes that replace any item.
@@ -84,7 +86,7 @@ struct Versions<'a> {
 }
 
 impl<'a> Versions<'a> {
-    fn of(operations: &[&'a Operation]) -> Self {
+    pub(super) fn of(operations: &[&'a Operation]) -> Self {
         let mut there = BTreeMap::<u64, Micros>::new();
         let mut by = |number, time: Micros| {
             there.entry(number).and_modify(|first| *first = (*first).min(time)).or_insert(time);
@@ -117,10 +119,11 @@ impl<'a> Versions<'a> {
         }
     }
 
-    fn judge(&self, read: &Operation, found: Option<&Item>) -> Result<(), String> {
+    /// Errors: what a read has found was certainly replaced before `as_of`.
+    pub(super) fn judge(&self, read: &Operation, found: Option<&Item>, as_of: Micros) -> Result<(), String> {
         if let Some(number) = found.and_then(written_by) {
             let Some(there) = self.there.get(&number) else { return Ok(()) };
-            let Some(newer) = self.replace.before(read.begun).filter(|newer| newer.begun > *there) else {
+            let Some(newer) = self.replace.before(as_of).filter(|newer| newer.begun > *there) else {
                 return Ok(());
             };
             return Err(format!(
@@ -131,7 +134,7 @@ impl<'a> Versions<'a> {
             ));
         }
         let line = if found.is_none() { &self.leave } else { &self.sign };
-        let Some(write) = line.before(read.begun) else { return Ok(()) };
+        let Some(write) = line.before(as_of) else { return Ok(()) };
         let deleted =
             |delete: &&Operation| evidence::over(delete) >= write.begun && delete.begun <= read.ended;
         if self.deletes.iter().any(deleted) {

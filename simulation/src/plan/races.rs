@@ -62,6 +62,7 @@ const RACES: &[fn(Race) -> Race] = &[
     late_settlements,
     raised_retentions,
     triggers_behind_splits,
+    reads_at_cut_off_nodes,
 ];
 
 /// The seed that aims at the same window as `seed`, for the `round`th time.
@@ -422,6 +423,17 @@ fn subscribers_behind_catalogs(mut race: Race) -> Race {
 fn latest_at_followers(mut race: Race) -> Race {
     race.plan.faults_ms = 3_000;
     race.with(3, &writer(40, 0)).with(40, &Role::Reader { pace_ms: 10 }).every(600, 450, hold)
+}
+
+/// Patient clients go on reading at a node that is cut off for longer than its replica may answer.
+fn reads_at_cut_off_nodes(mut race: Race) -> Race {
+    race.plan.faults_ms = 11_000;
+    let reader =
+        Role::Sdk { pace_ms: 400, operations: 100, timeout_ms: 5_000, attempts: 1, habit: Habit::Reads };
+    let writer =
+        Role::Sdk { pace_ms: 150, operations: 200, timeout_ms: 300, attempts: 3, habit: Habit::Changes };
+    let cut_off = |random: &mut Random| FaultKind::Partition { nodes: [node(random)].into() };
+    race.with(12, &reader).with(2, &writer).since(2_000, cut_off)
 }
 
 /// A partition is split while its items are about to expire.
