@@ -66,3 +66,29 @@ def test_a_position_among_the_unconfirmed_writes_is_refused(kind, tmp_path):
         records, _ = read_until(loss.node, after_kept, "new")
         assert sorted(map(id_of, records)) == ["new", *unknown]
         assert int(tail(loss.node, loss.table)[0]["sequenceNumber"]) == int(kept["dynamodb"]["SequenceNumber"])
+
+
+def test_a_position_is_refused_also_if_the_leader_has_not_noted_its_unconfirmed_writes(tmp_path):
+    with ClusterLoss(tmp_path) as loss:
+        shard = only_shard(loss.node, loss.table)
+        loss.node.run("cluster", "status", "--wait=2m")
+        make_leader_the_survivor(loss)
+        loss.put("kept")
+        first = loss.node.streams.get_shard_iterator(**shard, ShardIteratorType="TRIM_HORIZON")["ShardIterator"]
+        _, after_kept = read_until(loss.node, first, "kept")
+        write_without_majority(loss, 8)
+        loss.survivor.kill()
+        # A leader that crashes at once has not written this file yet.
+        (loss.survivor.data / "unconfirmed.json").unlink()
+
+        for node in loss.doomed:
+            node.start()
+        loss.node = loss.doomed[0]
+        until("the other replicas serve", loss.node.is_ready)
+        assert loss.ids() == ["kept"]
+        after_election = loss.node.streams.get_records(ShardIterator=after_kept)["NextShardIterator"]
+
+        loss.recover()
+        assert any(id.startswith("unknown") for id in loss.ids()), "the old leader has logged no write"
+        with fails("TrimmedDataAccessException", LOST_POSITION):
+            loss.node.streams.get_records(ShardIterator=after_election)

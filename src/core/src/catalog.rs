@@ -56,7 +56,7 @@ pub use access::{
     SecretText,
 };
 pub use backlog::{BacklogLimit, default_backlog_ms};
-pub use command::{Command, LeaderReport, Lineage, Outcome};
+pub use command::{Command, LeaderReport, Lineage, Outcome, WentBack};
 pub use consumer::{
     Consumer, ConsumerCommand, ConsumerKey, ConsumerProgress, ConsumerShard, ConsumerStart, Join, Member,
     SinkReport,

@@ -9,6 +9,7 @@
 //!   it): so they rise along every key. As text they are decimal digits whose numeric order is log order.
 //! - A record's event id and sequence number depend only on its log entry: every replica always gives the same. No other
 //!   change has that event id, not in another cluster and not after a recovery.
+//! - A position names its history by a [`Mark`]. If the log has gone back behind the mark, reading there is an error.
 //! - Reading below the trim horizon gives the error *trimmed*, never an empty page.
 //! - Nothing younger than retention is trimmed (`retention`), as long as the nodes' clocks stay within their bound.
 //!
@@ -21,6 +22,7 @@
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // a new variant is decided on wherever it matters
 
 mod arn;
+mod era;
 mod event;
 mod iterator;
 mod record;
@@ -30,6 +32,7 @@ mod shard;
 pub mod token;
 
 pub use arn::{REGION, StreamArn, label_of, own_arn, table_arn, table_in_arn};
+pub use era::{EraId, Eras, Fate, Mark};
 pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
 pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
 pub use record::event_id;

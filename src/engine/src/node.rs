@@ -96,7 +96,7 @@ pub(crate) use routing::vectors::search as search_vectors;
 pub use scrub::{ScrubSettings, start_everywhere as start_scrub};
 pub use shards::{
     RecordsPage, ShardView,
-    subscription::{NextShard, SubscriptionStart},
+    subscription::{NextShard, PositionMarks, SubscriptionStart},
     timeline::ReadTimeline,
 };
 pub(crate) use shards::{ShardRef, StreamView};
@@ -120,8 +120,11 @@ pub(crate) use shards::coverage::GetCoverage;
 pub(crate) use shards::follow::IndexProgress;
 pub(crate) use shards::reader::time_of;
 pub(crate) use shards::search::{Extent, StreamSearch};
-pub(crate) use shards::timeline::check_generation;
 pub(crate) use shards::trimmer::log_retention_ms;
 pub(crate) use shards::{LOOKUPS_MAX, PAGE_BYTES, project};
+pub(crate) use shards::{
+    marks::{self, Marks},
+    timeline::mark_of_number,
+};
 pub(crate) use start::{io_error, unreadable_catalog};
 pub(crate) use unconfirmed::Unconfirmed;

@@ -67,7 +67,7 @@ async fn check_reach(client: &Client, table: &TableName, time_ms: u64) -> Result
 pub(crate) fn diverged(table: &TableName) -> Error {
     Error::Stopped(format!(
         "the destination was filled from a different table named {table}: a table of another cluster, or this table before \
-         it was deleted or recovered. The destination may have the only copy of some items, so save those first. Then \
+         it was deleted or recovered, or its disks were restored. The destination may have the only copy of some items, so save those first. Then \
          start the sink with --copy-again, which copies the table again and deletes a mirror's other items"
     ))
 }
@@ -152,6 +152,10 @@ impl Consumers {
                     diverged(&progress.table.name),
                     error.message()
                 )));
+            }
+            // A gap is reported in a batch. So this error means that the table's log has gone back behind the position.
+            Err(error) if resumes && error.reason() == "TrimmedDataAccessException" => {
+                return Err(diverged(&progress.table.name));
             }
             member => member?,
         };

@@ -14,12 +14,12 @@ use tokio::{
 use tonic::Status;
 use watertable_core::{
     catalog::{Positions, ShardPosition},
-    stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
+    stream::{Cursor, Mark, SequenceNumber, ShardId, Start, StreamArn},
 };
 use watertable_engine::{
     feeds::LogReader,
     guard::Guarded,
-    node::{CUT_OFF_CHECK_INTERVAL, Error, NextShard, ReadTimeline, SubscriptionStart},
+    node::{CUT_OFF_CHECK_INTERVAL, Error, NextShard, PositionMarks, ReadTimeline, SubscriptionStart},
     operations::{streams, subscriptions},
 };
 use watertable_wire::rpc::wire::v1;
@@ -62,7 +62,7 @@ pub(super) async fn subscribe(
     };
     let resume =
         request.resume.iter().map(|it| (it.shard_id.as_str(), it.sequence_number.as_str())).collect();
-    let SubscriptionStart { positions, placed, trimmed, roots, timeline } =
+    let SubscriptionStart { positions, marks, placed, trimmed, roots, timeline } =
         subscriptions::begin(caller, &arn, start_in(&request)?, resume).await?;
     let times = subscriptions::ResolvedTimes::new(caller, &arn, request.resolved_interval_ms)?;
     let opening = v1::SubscribeResponse {
@@ -85,6 +85,7 @@ pub(super) async fn subscribe(
         caller: caller.clone(),
         arn,
         positions,
+        marks,
         timeline,
         opening: Mutex::new(opening),
         pages,
@@ -113,6 +114,7 @@ struct Subscription {
     arn: StreamArn,
     /// Where it began.
     positions: Positions,
+    marks: PositionMarks,
     timeline: ReadTimeline,
     /// What only the first response says. Locked until that is queued.
     opening: Mutex<v1::SubscribeResponse>,
@@ -137,6 +139,8 @@ struct ShardTask {
     is_passed: bool,
     /// Where it reads next; `None`: at the trim horizon, wherever that is.
     cursor: Option<Cursor>,
+    /// See [`NextShard::mark`].
+    mark: Option<Mark>,
     /// Its start for the client, and its parent's handshake; both until its first response.
     start: Option<SequenceNumber>,
     succession: Option<Succession>,
@@ -153,6 +157,7 @@ impl Subscription {
             id: shard.id,
             is_passed: shard.is_passed,
             cursor,
+            mark: shard.mark,
             start,
             succession,
             check_at: None,
@@ -171,8 +176,9 @@ impl ShardTask {
     /// Pushes the records of the shard, and has its children followed. Returns early if the subscriber is gone.
     async fn push(&mut self) -> Result<(), Error> {
         let subscription = self.subscription.clone();
-        let Subscription { caller, arn, positions, timeline, pages, sent, .. } = &*subscription;
+        let Subscription { caller, arn, positions, marks, timeline, pages, sent, .. } = &*subscription;
         let mut reader = LogReader::new(ShardPosition::At(self.cursor));
+        reader.note(self.mark);
         if sent.is_some() {
             reader.wake_at_any_entry();
         }
@@ -196,7 +202,7 @@ impl ShardTask {
                 self.start = reader
                     .position()
                     .cursor()
-                    .map(|it| subscriptions::number_before(caller, arn, self.id, it));
+                    .map(|it| subscriptions::number_before(caller, arn, self.id, it, reader.mark()));
             }
             let after = records.last().map(|record| Cursor::after(record.sequence_number));
             self.cursor = reader.position().cursor().or(after).or(self.cursor);
@@ -210,7 +216,7 @@ impl ShardTask {
             }
         };
         let children = loop {
-            match subscriptions::next_shards(caller, arn, positions, self.id, self.cursor).await {
+            match subscriptions::next_shards(caller, arn, positions, marks, self.id, self.cursor).await {
                 Ok(None) if pages.is_closed() => return Ok(()),
                 Ok(None) => match self.on_unavailable() {
                     Ok(()) => tokio::time::sleep(subscriptions::POLL_INTERVAL).await,

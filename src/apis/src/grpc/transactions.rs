@@ -93,9 +93,10 @@ async fn transact_write(
 ) -> Result<v1::TransactWriteItemsResponse, Error> {
     check_count(request.writes.len() + request.acknowledgements.len())?;
     let token = token_in(request.client_request_token)?;
-    let acknowledgements = request.acknowledgements.iter();
-    let acknowledgements = acknowledgements.map(|text| transactions::acknowledgement(caller, text));
-    let acknowledgements = acknowledgements.collect::<Result<_, _>>()?;
+    let mut acknowledgements = Vec::with_capacity(request.acknowledgements.len());
+    for text in &request.acknowledgements {
+        acknowledgements.push(transactions::acknowledgement(caller, text).await?);
+    }
     let return_capacity = capacity_in(request.return_consumed_capacity)?;
     let (mut actions, mut items) = (Vec::with_capacity(request.writes.len()), Items::default());
     for write in request.writes {

@@ -13,7 +13,7 @@ use crate::{
         KeySchema, StreamViewType, TableName,
         id::{GroupId, NodeId, TableId, TriggerId},
     },
-    stream::{Cursor, Rollover},
+    stream::{Cursor, Eras, Rollover},
 };
 
 /// A command that changes the catalog.
@@ -254,6 +254,21 @@ pub struct Lineage {
     /// The streams whose shards are reported as trimmed, but are still in the log for registered readers. Since format 18.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub held: BTreeSet<u64>,
+    /// The [outline](Eras::outline) of its eras. Since format 18.
+    #[serde(default, skip_serializing_if = "Eras::is_empty")]
+    pub eras: Eras,
+    /// Present if the catalog has readers beyond the end of its log. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub went_back: Option<WentBack>,
+}
+
+/// A leader's finding that its log has gone back further than the catalog has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WentBack {
+    /// The last entry of the log.
+    pub last_index: u64,
+    /// Now, ms since 1970.
+    pub now_ms: u64,
 }
 
 /// The outcome of a command.

@@ -29,7 +29,10 @@ fn stream() -> Stream {
     let shard = |opened, closed, rollovers: &[(u64, u64)], parent| Shard {
         opened,
         closed,
-        rollovers: rollovers.iter().map(|&(index, created_ms)| Rollover { index, created_ms }).collect(),
+        rollovers: rollovers
+            .iter()
+            .map(|&(index, created_ms)| Rollover { index, created_ms, era: Default::default() })
+            .collect(),
         parent,
         ..Shard::default()
     };
@@ -135,7 +138,9 @@ fn the_shards_of_a_retired_partition_are_forgotten_if_it_was_trimmed() {
 fn a_shard_before_the_known_rollovers_is_forgotten_once_they_are_trimmed() {
     let forgotten = |rollovers: [(u64, u64); 2], listed_from, id| {
         let mut stream = stream();
-        let rollovers = rollovers.map(|(index, created_ms)| Rollover { index, created_ms }).into();
+        let rollovers = rollovers
+            .map(|(index, created_ms)| Rollover { index, created_ms, era: Default::default() })
+            .into();
         let shard = Shard { rollovers, listed_from, ..stream.shards[&GroupId(2)].clone() };
         stream.shards.insert(GroupId(2), shard);
         stream.forgotten(id)

@@ -25,7 +25,7 @@ use crate::{
         id::{GroupId, NodeId, TableId},
         limits::CALL_RETENTION_MS,
     },
-    stream::{CLOCK_OFFSET_MS_MAX, Rollover},
+    stream::{CLOCK_OFFSET_MS_MAX, Eras, Rollover},
     tree::CollectTree,
 };
 
@@ -375,8 +375,14 @@ impl Table {
             match open.filter(|(stream_ms, _)| *stream_ms == stream.stream_ms) {
                 Some((_, first)) => {
                     let parent = stream.spans(parent).pop().map(|span| span.id);
-                    let shard =
-                        Shard { opened: first.index, rollovers: vec![first], parent, ..Shard::default() };
+                    let eras = Eras::inherited(first.era, first.index);
+                    let shard = Shard {
+                        opened: first.index,
+                        rollovers: vec![first],
+                        parent,
+                        eras,
+                        ..Shard::default()
+                    };
                     stream.shards.extend(children.iter().map(|child| (*child, shard.clone())));
                 }
                 None if stream.stream_ms <= newest_stream_ms => stream.skipped.extend(children),

@@ -24,7 +24,7 @@ fn report(catalog: &mut Catalog, stream_ms: u64, seal: Option<u64>, is_trimmed: 
     let reported = seal.map(|index| ReportedSeal {
         cuts: vec![1 << 63],
         sealed_ms: 1000,
-        shard: Some((stream_ms, Rollover { index: index + 1, created_ms: 1000 })),
+        shard: Some((stream_ms, Rollover { index: index + 1, created_ms: 1000, era: Default::default() })),
     });
     catalog.execute(Command::Report(vec![LeaderReport {
         group: PARENT,

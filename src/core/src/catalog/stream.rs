@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, LeaderReport, Map, Outcome, Refusal, ShardKey, Streams, Table};
+use super::{Catalog, LeaderReport, Map, Outcome, Refusal, ShardKey, Streams, Table, WentBack};
 use crate::{
     model::{
         StreamViewType, TableName, format,
         id::{GroupId, TableId},
     },
-    stream::{Cursor, Numbering, Rollover, ShardId},
+    stream::{Cursor, Eras, Numbering, Rollover, ShardId},
 };
 
 /// A stream of a table.
@@ -55,10 +55,11 @@ impl Stream {
     pub fn spans(&self, group: GroupId) -> Vec<ShardSpan> {
         let Some(shard) = self.shards.get(&group) else { return Vec::new() };
         // The child of a split begins with a rollover.
-        let first = Rollover { index: shard.opened, created_ms: self.stream_ms };
+        let first =
+            Rollover { index: shard.opened, created_ms: self.stream_ms, era: shard.eras.at(shard.opened) };
         let first = shard.rollovers.first().is_none_or(|next| next.index > shard.opened).then_some(first);
         let (mut spans, mut parent) = (Vec::<ShardSpan>::new(), shard.parent);
-        for Rollover { index, created_ms } in first.into_iter().chain(shard.rollovers.iter().copied()) {
+        for Rollover { index, created_ms, .. } in first.into_iter().chain(shard.rollovers.iter().copied()) {
             spans.last_mut().into_iter().for_each(|before| before.closed = Some(index));
             let (id, is_listed) = (ShardId { created_ms, group }, index >= shard.listed_from);
             spans.push(ShardSpan {
@@ -157,9 +158,18 @@ pub struct Shard {
     /// Whether registered readers can still read it, although it is `trimmed` for all others. Since format 18.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_held: bool,
+    /// The eras of its partition: see [`Self::known_eras`]. Since format 18.
+    #[serde(default, skip_serializing_if = "Eras::is_empty")]
+    pub eras: Eras,
 }
 
 impl Shard {
+    /// The eras of its log, which are known up to the newest of its bounds: a report has both.
+    pub fn known_eras(&self) -> Eras {
+        let rolled_over = self.rollovers.last().map(|rollover| rollover.index);
+        self.eras.known_through(self.closed.or(rolled_over).unwrap_or(self.opened))
+    }
+
     /// Whether it is trimmed, and is known to have had no record.
     fn is_known_empty(&self) -> bool {
         // A shard that was trimmed before its first report seems to end where it begins.
@@ -234,6 +244,8 @@ impl Catalog {
             Numbering::new(group, generation)
         };
         let table = partition.and_then(|partition| self.tables.get(&partition.table));
+        let shard = table.and_then(|table| table.stream(stream_ms)?.shards.get(&group));
+        let numbering = numbering.with_eras(shard.map(|shard| shard.eras.clone()).unwrap_or_default());
         numbering.with_forks(table.into_iter().flat_map(|table| table.fork_indexes(group)).collect())
     }
 
@@ -246,6 +258,9 @@ impl Catalog {
         if let Some(shard) = shard.filter(|shard| shard.closed.is_none()) {
             let last = shard.rollovers.last().map_or(shard.opened, |last| last.index);
             shard.rollovers.extend(rollovers.iter().filter(|rollover| rollover.index > last));
+            for rollover in rollovers {
+                shard.eras.learn(rollover.era, rollover.index);
+            }
         }
     }
 
@@ -345,10 +360,13 @@ impl Catalog {
     }
 
     pub(super) fn report(&mut self, report: LeaderReport) {
+        let has_diverged = self.has_diverged(&report);
+        let fork = self.fork_due(&report);
         let Some(partition) = self.partitions.get_mut(&report.group) else { return };
         let is_given_up =
             self.format >= format::SPLITS && partition.placement.obsolete.contains_key(&report.node);
-        if is_given_up || partition.leader.is_some_and(|(_, term)| term > report.term) {
+        let is_outdated = !has_diverged && partition.leader.is_some_and(|(_, term)| term > report.term);
+        if is_given_up || is_outdated {
             return;
         }
         partition.leader = Some((report.node, report.term));
@@ -364,6 +382,10 @@ impl Catalog {
             let shard =
                 stream.shards.entry(report.group).or_insert(Shard { opened: end, ..Shard::default() });
             shard.is_held = report.lineage.held.contains(&stream.stream_ms);
+            // A partition forgets the eras of a shard that is trimmed completely, but the shard's bounds must keep their numbers.
+            if reported.is_some() || shard.closed.is_none() {
+                shard.eras = report.lineage.eras.clone();
+            }
             match reported {
                 Some((_, opened, closed)) => {
                     (shard.opened, shard.closed, shard.trimmed) = (*opened, *closed, false);
@@ -399,6 +421,9 @@ impl Catalog {
         }
         if let Some(seal) = report.lineage.seal {
             self.add_children(report.group, seal, report.newest_stream_ms);
+        }
+        if let Some(WentBack { last_index, now_ms }) = fork {
+            self.fork(&[(report.group, last_index)].into(), now_ms);
         }
     }
 

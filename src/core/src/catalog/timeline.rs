@@ -8,16 +8,20 @@
 //! - A sequence number has no room for a timeline. Instead, its generation rises at each fork of its partition.
 //! - The positions that the catalog keeps itself are moved back to the fork.
 //! - Nobody knows how far a named consumer had come, so each is told of the recovery in the shards that were open at the fork.
+//!
+//! Disks that are put back from snapshots make no fork: [eras](crate::stream::Eras) reveal that to the positions outside the cluster,
+//! and the positions inside go back with the disks. But if the snapshots are of different ages, the catalog may be newer than a
+//! log. A leader that finds readers beyond the end of its log therefore reports a fork before it logs anything.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, ConsumerShard, ShardKey, ShardPosition, ShardProgress, Table, Trouble};
+use super::{Catalog, ConsumerShard, LeaderReport, ShardKey, ShardPosition, ShardProgress, Table, Trouble, WentBack};
 use crate::{
     delivery::LaneProgress,
     model::id::{GroupId, TableId, Timeline},
-    stream::Cursor,
+    stream::{Cursor, Fate},
 };
 
 /// The problem of a trigger whose position was lost.
@@ -83,6 +87,44 @@ impl Table {
 }
 
 impl Catalog {
+    /// Whether a trigger or a consumer has a position beyond the last entry of a log, in the shard that is open there. Only a log
+    /// that has gone back can say yes.
+    pub fn has_readers_beyond(&self, table: TableId, open: ShardKey, last_index: u64) -> bool {
+        if self.is_forked_at(open.group, last_index) {
+            return false;
+        }
+        let triggers = self.triggers.values().filter(|trigger| trigger.table == table);
+        let of_triggers =
+            triggers.filter_map(|trigger| trigger.shards.get(&open)).map(ShardProgress::furthest);
+        let consumers = self.consumers.iter().filter(|((of, _), _)| *of == table);
+        let of_consumers =
+            consumers.filter_map(|(_, consumer)| Some(consumer.shards.get(&open)?.position.clone()));
+        of_triggers
+            .chain(of_consumers)
+            .any(|position| position.is_done() || position.cursor() > Some(Cursor::after_entry(last_index)))
+    }
+
+    fn is_forked_at(&self, group: GroupId, last_index: u64) -> bool {
+        let table = self.partitions.get(&group).and_then(|partition| self.tables.get(&partition.table));
+        table.is_some_and(|table| table.fork_indexes(group).last() == Some(last_index))
+    }
+
+    /// The fork that a report asks for, unless it is noted. A leader repeats the report until it sees the fork.
+    pub(super) fn fork_due(&self, report: &LeaderReport) -> Option<WentBack> {
+        report.lineage.went_back.filter(|went_back| !self.is_forked_at(report.group, went_back.last_index))
+    }
+
+    /// Whether a report is of a history that the catalog does not know. Terms go back with a log, so the report counts although
+    /// the catalog has heard of a higher one. The catalog knows the era of a leader that was merely deposed.
+    pub(super) fn has_diverged(&self, report: &LeaderReport) -> bool {
+        let table =
+            self.partitions.get(&report.group).and_then(|partition| self.tables.get(&partition.table));
+        let shard = table.and_then(|table| table.stream(report.newest_stream_ms)?.shards.get(&report.group));
+        let newest = report.lineage.eras.mark(u64::MAX);
+        let is_unknown = shard.is_some_and(|it| !it.trimmed && it.known_eras().fate(newest) != Fate::Kept);
+        is_unknown || self.fork_due(report).is_some()
+    }
+
     /// Forks the logs of some partitions after their last surviving entries.
     pub(super) fn fork(&mut self, last_indexes: &BTreeMap<GroupId, u64>, now_ms: u64) {
         let mut by_table: BTreeMap<TableId, BTreeMap<GroupId, u64>> = BTreeMap::new();

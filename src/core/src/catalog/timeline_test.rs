@@ -1,14 +1,15 @@
 use super::*;
 use crate::{
     catalog::{
-        Command, ConsumerCommand, ConsumerStart, Join, LeaderReport, MoveCommand, NewTrigger, Options,
-        ShardStart, StartingPosition, Streams, TriggerCommand,
+        Command, ConsumerCommand, ConsumerStart, Join, LeaderReport, Lineage, MoveCommand, NewTrigger,
+        Options, ShardStart, StartingPosition, Streams, TriggerCommand, WentBack,
     },
     delivery::Settings,
     model::{
         KeyAttribute, KeySchema, KeyType, StreamViewType, TableName, format,
         id::{NodeId, TriggerId},
     },
+    stream::Eras,
 };
 
 const STREAM_MS: u64 = 5;
@@ -137,6 +138,52 @@ fn join_at(catalog: &mut Catalog, index: u64) {
         transactions: false,
         is_exclusive: false,
     }))));
+}
+
+fn report_lineage(catalog: &mut Catalog, term: u64, lineage: Lineage) {
+    catalog.apply(Command::Report(vec![LeaderReport {
+        group: FORKED.group,
+        node: NodeId(1),
+        term,
+        shards: vec![(STREAM_MS, 3, None)],
+        newest_stream_ms: STREAM_MS,
+        trimmed: None,
+        lineage,
+    }]));
+}
+
+#[test]
+fn a_log_that_is_older_than_the_catalog_takes_its_readers_back() {
+    let mut catalog = catalog();
+    join_at(&mut catalog, 30);
+    let table = catalog.table(&name()).expect("a table").id;
+    assert!(!catalog.has_readers_beyond(table, FORKED, 29));
+    assert!(catalog.has_readers_beyond(table, FORKED, 28));
+
+    let went_back = Some(WentBack { last_index: 10, now_ms: 100 });
+    report_lineage(&mut catalog, 0, Lineage { went_back, ..Lineage::default() });
+    let shard = &catalog.consumers[&(table, "reader".to_owned())].shards[&FORKED];
+    assert_eq!((&shard.position, shard.owes_fork_gap()), (&at(11), true));
+    assert!(!catalog.has_readers_beyond(table, FORKED, 10));
+}
+
+#[test]
+fn a_lower_term_counts_only_with_an_era_that_the_catalog_does_not_know() {
+    let after = |eras: &Eras, index, now_ms| {
+        let mut eras = eras.clone();
+        eras.begin(eras.current().next(now_ms), index);
+        eras
+    };
+    let first = after(&Eras::default(), 4, 10);
+    let (lost, restored) = (after(&first, 9, 20), after(&first, 7, 30));
+    let mut catalog = catalog();
+    let mut term_after = |term, eras: &Eras| {
+        report_lineage(&mut catalog, term, Lineage { eras: eras.outline(), ..Lineage::default() });
+        catalog.partitions[&FORKED.group].leader.map(|(_, term)| term)
+    };
+    assert_eq!(term_after(5, &lost), Some(5));
+    assert_eq!(term_after(1, &first), Some(5), "a deposed leader's report is late");
+    assert_eq!(term_after(2, &restored), Some(2));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     model::misdated::MisdatedSpans,
     model::{Corrupt, StreamViewType, id::Position},
-    stream::Rollover,
+    stream::{EraId, Eras, Rollover},
 };
 
 /// The catalog forgets a stream soon after its last trim, so the ends of a few shards are enough.
@@ -52,6 +52,9 @@ pub struct State {
     /// When the log's time was ahead of the clock. Since format 17.
     #[serde(default, skip_serializing_if = "MisdatedSpans::is_empty")]
     pub misdated: MisdatedSpans,
+    /// The eras of the log: see [`Self::known_eras`]. Since format 18.
+    #[serde(default, skip_serializing_if = "Eras::is_empty")]
+    pub eras: Eras,
     /// The number of items, modulo 2^64: see [`Self::size`].
     pub items: u64,
     /// Their total size in bytes, as DynamoDB counts it.
@@ -114,8 +117,13 @@ impl ShardState {
     }
 
     /// A child's id sorts after its parent's.
-    pub(super) fn next_rollover(&self, index: u64, now_ms: u64) -> Rollover {
-        Rollover { index, created_ms: now_ms.max(self.newest_ms() + 1) }
+    pub(super) fn next_rollover(&self, index: u64, now_ms: u64, era: EraId) -> Rollover {
+        Rollover { index, created_ms: now_ms.max(self.newest_ms() + 1), era }
+    }
+
+    /// The entries whose sequence numbers clients see as the beginnings and ends of shards.
+    fn bounds(&self) -> impl Iterator<Item = u64> {
+        self.rollovers.iter().map(|rollover| rollover.index).chain([self.opened]).chain(self.closed)
     }
 
     /// Where the part that clients see opened at `opened` is closed.
@@ -157,6 +165,14 @@ impl State {
     /// The shard of a stream.
     pub fn shard(&self, stream_ms: u64) -> Option<&ShardState> {
         self.shards.iter().find(|shard| shard.stream_ms == stream_ms)
+    }
+
+    /// The eras of the applied entries. Until the first era begins, all are of the era before format 18.
+    pub fn known_eras(&self) -> Eras {
+        match self.applied {
+            Some(applied) if self.eras.is_empty() => self.eras.known_through(applied.index),
+            _ => self.eras.clone(),
+        }
     }
 
     /// The number of items, and their bytes.
@@ -243,6 +259,8 @@ impl State {
         self.offloaded.take_if(|offloaded| offloaded.index <= to);
         self.shards.retain(|shard| shard.closed.is_none_or(|closed| closed > to));
         self.shards.iter_mut().for_each(|shard| shard.forget_rollovers(to));
+        let bounds: Vec<u64> = self.shards.iter().flat_map(ShardState::bounds).collect();
+        self.eras.forget(to, self.trimmed_records_end().index, &bounds);
         readers.retain(|stream_ms| self.keeps_readers(stream_ms));
     }
 
@@ -305,6 +323,10 @@ impl State {
             "the entry at {position} follows the seal"
         );
         self.now_ms = entry.now_ms;
+        match entry.body {
+            Body::Control(Control::Era(id)) => self.eras.begin(id, position.index),
+            _ => self.eras.extend_to(position.index),
+        }
         self.locks = self.locks.strict_add_signed(entry.side_effects.locks);
         writes.extend(entry.side_effects.writes);
         for (reader, kept) in entry.side_effects.readers {
@@ -444,11 +466,13 @@ impl State {
             }
             Control::Rollover => {
                 if let Some(shard) = self.shards.last_mut().filter(|shard| shard.closed.is_none()) {
-                    shard.rollovers.push(shard.next_rollover(index, now_ms));
+                    shard.rollovers.push(shard.next_rollover(index, now_ms, self.eras.current()));
                 }
                 ApplyOutcome::Shards
             }
-            Control::Stamp { .. } | Control::Due(_) | Control::KnownCheckpoints { .. } => ApplyOutcome::Items,
+            Control::Stamp { .. } | Control::Era(_) | Control::Due(_) | Control::KnownCheckpoints { .. } => {
+                ApplyOutcome::Items
+            }
             Control::Digest { is_urgent } => ApplyOutcome::Digest { is_urgent },
             Control::Misdated(span) => {
                 self.misdated.add(span);

@@ -42,6 +42,7 @@ use crate::model::{
     Corrupt, StreamViewType, TraceParent, Writer, format, format1,
     id::{CallId, GroupId, HistoryId, TransactionId, TransactionInfo},
 };
+use crate::stream::EraId;
 
 const KIND_CHANGES: u8 = 1;
 /// Control entries of version 0.1.
@@ -193,6 +194,8 @@ pub enum Control {
     Misdated(MisdatedSpan),
     /// Fills a new vector index with older items, or clears a deleted one. Since format 17.
     Vectors(VectorStep),
+    /// Begins the era of a new leader. Since format 18.
+    Era(EraId),
     /// Records have reached their retention, but stay in the log because a registered reader still needs them. Since format 18.
     Expire(ExpiredRecords),
 }

@@ -11,6 +11,7 @@
 //! | keys in the expiry space | the first child keeps all, and drops foreign ones when they are due; the others add their own |
 //! | sizes | a share by the width of their ranges, corrected by a [`Recount`] |
 //! | positions of index feeds, and of the backfills of vector indexes | all |
+//! | eras | the newest one, until their first leaders begin their own |
 //! | a history in the archive | the same one, from their birth on |
 
 use std::{
@@ -30,6 +31,7 @@ use crate::model::{
     id::{Position, TableId},
     lookup, vector,
 };
+use crate::stream::Eras;
 
 /// What a partition was like at its last change. Later entries do not touch this, so children are the same on every node,
 /// whenever they are born there.
@@ -98,7 +100,7 @@ impl State {
     /// Applies [`Control::Split`](super::Control::Split).
     pub(super) fn seal(&mut self, index: u64, now_ms: u64, cuts: Vec<u64>, readers: &Checkpoints) {
         let shard = self.shards.last_mut().filter(|shard| shard.closed.is_none()).map(|open| {
-            let first = open.next_rollover(index + 1, now_ms);
+            let first = open.next_rollover(index + 1, now_ms, self.eras.current());
             let inherited = ShardState {
                 opened: index + 1,
                 rollovers: vec![first],
@@ -142,6 +144,7 @@ impl State {
             trimmed_end: Some(Offset::default()),
             now_ms: seal.now_ms,
             misdated: self.misdated.clone(),
+            eras: Eras::inherited(self.eras.current(), at.index),
             items: size.items,
             bytes: size.bytes,
             locks,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SequenceNumber, ShardId, StreamArn, shard::ORDINAL_MAX, token};
+use super::{Mark, SequenceNumber, ShardId, StreamArn, shard::ORDINAL_MAX, token};
 use crate::model::{id::Timeline, limits::ITERATOR_LIFE_MS};
 
 /// Where a reader of a shard starts.
@@ -52,6 +52,11 @@ impl Cursor {
         Self { index: index.saturating_add(1), ordinal: 0 }
     }
 
+    /// The index of the last entry that a reader at this cursor has passed, at least in part.
+    pub fn last_index(self) -> u64 {
+        if self.ordinal == 0 { self.index.saturating_sub(1) } else { self.index }
+    }
+
     /// The position after this one.
     pub fn next(self) -> Self {
         match self.ordinal.checked_add(1) {
@@ -85,6 +90,8 @@ pub struct ShardIterator {
     pub position: IteratorPosition,
     /// The timeline of the table in which it was given out.
     pub timeline: Timeline,
+    /// The last entry that its reader may have seen; absent: none.
+    pub mark: Option<Mark>,
     /// When it was given out, ms since 1970.
     pub issued_ms: u64,
     /// Random, so that no two tokens have the same text.
@@ -120,21 +127,27 @@ impl ShardIterator {
             nonce: self.nonce,
         };
         let arn = self.stream.to_string();
-        format!("{arn}|{}", token::seal_in(self.timeline, &body, &arn, secret))
+        format!("{arn}|{}", token::seal_in(self.timeline, &self.mark, &body, &arn, secret))
     }
 
     /// Reads a token. Errors: it is malformed, forged or expired.
     pub fn open(text: &str, secret: &[u8], now_ms: u64) -> Result<Self, Error> {
         let (arn, rest) = text.split_once('|').ok_or(Error::Invalid)?;
-        let (timeline, body): (_, Body) = token::open_in(rest, arn, secret).ok_or(Error::Invalid)?;
+        let opened = token::open_in::<Body, Option<Mark>>(rest, arn, secret).ok_or(Error::Invalid)?;
+        let token::Opened { value: body, timeline, marks } = opened;
         if now_ms.saturating_sub(body.issued_ms) > ITERATOR_LIFE_MS {
             return Err(Error::Expired);
         }
+        let mark = marks.unwrap_or(match body.position {
+            IteratorPosition::At(cursor) if cursor != Cursor::END => Some(Mark::before_eras(cursor)),
+            IteratorPosition::At(_) | IteratorPosition::TrimHorizon => None,
+        });
         Ok(Self {
             stream: StreamArn::parse(arn).ok_or(Error::Invalid)?,
             shard: ShardId { created_ms: body.created_ms, group: body.group.into() },
             position: body.position,
             timeline,
+            mark,
             issued_ms: body.issued_ms,
             nonce: body.nonce,
         })
@@ -155,6 +168,7 @@ mod tests {
             shard: ShardId { created_ms: 1_431_379_293_291, group: GroupId(9) },
             position: IteratorPosition::At(Cursor { index: 12, ordinal: 3 }),
             timeline: Timeline::FIRST,
+            mark: None,
             issued_ms: 1000,
             nonce: 7,
         }

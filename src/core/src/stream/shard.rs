@@ -4,7 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Cursor;
+use super::{
+    Cursor, EraId, Eras, Mark,
+    era::{GENERATION_MIN, TAGS},
+};
 use crate::model::{
     id::GroupId,
     limits::{ENTRY_CHANGES_MAX, TRANSACTION_ITEMS_MAX},
@@ -18,20 +21,20 @@ use crate::model::{
 /// | 1 or more | generation + 1 |
 /// | 20 | log index |
 /// | 3 | place in the entry + 1 |
-/// | 7 | partition |
+/// | 7 | partition; in an [era](Eras), the era's tag and four digits of the partition |
 ///
 /// So numbers rise within a partition, and no two shards of a stream share one: programs keep the numbers of all shards
 /// in one set. Streams that version 0.1 began keep its form, with the place alone in the last ten digits: their readers compare
 /// numbers with those that they have saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SequenceNumber {
-    /// 0 in a new table. It rises where a recovery has forked the partition's log, or has replaced the partition.
+    /// It rises with each era, and where a recovery has forked the partition's log or has replaced the partition.
     pub generation: u32,
     /// Index of the entry.
     pub index: u64,
     /// Place of the change within the entry.
     pub ordinal: u32,
-    /// The last digits of the id of the partition's group; absent in the form of version 0.1.
+    /// The last seven digits, which tell partitions apart; absent in the form of version 0.1.
     pub partition: Option<u32>,
 }
 
@@ -41,6 +44,7 @@ pub struct Numbering {
     generation: u32,
     /// The generation rises after each of these indexes.
     forks: Vec<u64>,
+    eras: Eras,
     partition: Option<u32>,
 }
 
@@ -52,17 +56,20 @@ const _: () = assert!(
     "three digits hold any place in an entry"
 );
 const PER_GENERATION: u128 = PER_INDEX * 100_000_000_000_000_000_000;
+/// What a recovery adds to the generation of an era. The lost replicas may have begun eras faster than the clock counts them.
+const PER_RECOVERY: u32 = 1000;
+const PER_TAG: u32 = PER_ORDINAL as u32 / TAGS;
 
 impl Numbering {
     /// The numbering of a partition's shards.
     pub fn new(group: GroupId, generation: u32) -> Self {
         let partition = u32::try_from(u128::from(group.0) % PER_ORDINAL).expect("seven digits fit");
-        Self { generation, forks: Vec::new(), partition: Some(partition) }
+        Self { generation, forks: Vec::new(), eras: Eras::default(), partition: Some(partition) }
     }
 
     /// The numbering of version 0.1, in which shards may share numbers.
     pub fn of_version_0_1(generation: u32) -> Self {
-        Self { generation, forks: Vec::new(), partition: None }
+        Self { generation, forks: Vec::new(), eras: Eras::default(), partition: None }
     }
 
     /// The same numbering in a log that recoveries have forked after these indexes.
@@ -70,27 +77,65 @@ impl Numbering {
         Self { forks, ..self }
     }
 
-    /// The generation of the changes in the entry at `index`.
-    pub fn generation_at(&self, index: u64) -> u32 {
+    /// The same numbering in a log that has these eras.
+    pub fn with_eras(self, eras: Eras) -> Self {
+        Self { eras, ..self }
+    }
+
+    /// How many recoveries came before the entry at `index`.
+    fn recoveries_before(&self, index: u64) -> u32 {
         let passed = self.forks.iter().filter(|last_index| **last_index < index).count();
         self.generation + u32::try_from(passed).expect("recoveries are rare")
     }
 
-    /// The number of the change at place `ordinal` in the entry at `index`.
+    /// The number of the change at place `ordinal` in the entry at `index`. The entry's era must be known: the catalog knows those
+    /// of a shard's bounds, but may lack the newest.
     pub fn number(&self, index: u64, ordinal: u32) -> SequenceNumber {
-        SequenceNumber { generation: self.generation_at(index), index, ordinal, partition: self.partition }
+        self.number_at(Mark { index, era: self.eras.at(index) }, ordinal)
     }
 
-    /// The largest number before a cursor. No record need have it: it names a place to [resume](Cursor::after) at.
-    pub fn before(&self, cursor: Cursor) -> SequenceNumber {
-        match cursor.ordinal.checked_sub(1) {
-            Some(ordinal) => self.number(cursor.index, ordinal),
-            None => self.number(cursor.index.saturating_sub(1), ORDINAL_MAX),
+    /// The number of the change at place `ordinal` in a marked entry.
+    pub fn number_at(&self, Mark { index, era }: Mark, ordinal: u32) -> SequenceNumber {
+        let recoveries = self.recoveries_before(index);
+        if era.is_first() {
+            return SequenceNumber { generation: recoveries, index, ordinal, partition: self.partition };
         }
+        let generation = era.generation + recoveries * PER_RECOVERY;
+        let partition = self.partition.map(|partition| era.tag.unwrap_or(0) * PER_TAG + partition % PER_TAG);
+        SequenceNumber { generation, index, ordinal, partition }
+    }
+
+    /// The entry that a number names; `None` if the number is of another partition, or is from before eras and has the wrong
+    /// generation. A number that a recovery has lost gives a mark that no log has.
+    pub fn mark_of(&self, number: SequenceNumber) -> Option<Mark> {
+        let recoveries = self.recoveries_before(number.index);
+        if !number.has_era() {
+            let mark = Mark { index: number.index, era: EraId::default() };
+            return (number.generation == recoveries).then_some(mark);
+        }
+        let generation = number.generation.checked_sub(recoveries * PER_RECOVERY)?;
+        let era = EraId { generation, tag: number.partition.map(|digits| digits / PER_TAG) };
+        let is_own = number.partition.map(|it| it % PER_TAG) == self.partition.map(|it| it % PER_TAG);
+        is_own.then_some(Mark { index: number.index, era })
+    }
+
+    /// The largest number before a cursor. No record need have it: it names a place to [resume](Cursor::after) at. `mark`: that of
+    /// the cursor; without one, see [`Self::number`].
+    pub fn before(&self, cursor: Cursor, mark: Option<Mark>) -> SequenceNumber {
+        let index = cursor.last_index();
+        // A mark is earlier than the cursor if only Raft's own entries lie between them.
+        let mark =
+            mark.filter(|mark| mark.index <= index).unwrap_or(Mark { index, era: self.eras.at(index) });
+        self.number_at(mark, cursor.ordinal.checked_sub(1).unwrap_or(ORDINAL_MAX))
     }
 }
 
 impl SequenceNumber {
+    /// Whether it names an era, as all numbers of entries since format 18 do.
+    pub fn has_era(self) -> bool {
+        self.generation >= GENERATION_MIN
+    }
+
     /// Parses decimal digits; `None` if they are not a sequence number.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() > 40 || !text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -139,6 +184,9 @@ pub struct Rollover {
     pub index: u64,
     /// The time in the new id, ms since 1970.
     pub created_ms: u64,
+    /// The era of the entry. Since format 18.
+    #[serde(default, skip_serializing_if = "EraId::is_first")]
+    pub era: EraId,
 }
 
 impl ShardId {
@@ -185,7 +233,7 @@ mod tests {
         fn a_cursor_survives_as_the_number_before_it(index in 1..u64::MAX, ordinal in 0..=ORDINAL_MAX) {
             let cursor = Cursor { index, ordinal };
             for numbering in [Numbering::new(GroupId(3), 0), Numbering::of_version_0_1(0)] {
-                let number = SequenceNumber::parse(&numbering.before(cursor).to_string());
+                let number = SequenceNumber::parse(&numbering.before(cursor, None).to_string());
                 prop_assert_eq!(number.map(Cursor::after), Some(cursor));
             }
         }

@@ -21,28 +21,48 @@ pub fn seal(value: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Writes a position with the timeline that it belongs to. The timeline comes last, where older versions ignore it.
-pub fn seal_in(timeline: Timeline, position: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
-    if timeline.is_first() {
-        seal(position, purpose, secret)
-    } else {
-        seal(&(position, timeline), purpose, secret)
-    }
+/// Writes a position with the history that it belongs to: its timeline and its [marks](super::Mark). They come last, where older
+/// versions ignore them.
+pub fn seal_in(
+    timeline: Timeline,
+    marks: &impl Serialize,
+    position: &impl Serialize,
+    purpose: &str,
+    secret: &[u8],
+) -> String {
+    seal(&(position, timeline, marks), purpose, secret)
+}
+
+/// What [`seal_in`] has written.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Opened<T, M> {
+    /// The position.
+    pub value: T,
+    /// The timeline in which it was issued.
+    pub timeline: Timeline,
+    /// Absent in a token of version 0.5 or earlier.
+    pub marks: Option<M>,
 }
 
 /// Reads the text; `None` if this cluster did not write it for this purpose.
 pub fn open<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<T> {
-    open_in(text, purpose, secret).map(|(_, value)| value)
+    open_in::<T, ()>(text, purpose, secret).map(|opened| opened.value)
 }
 
 /// Reads what [`seal_in`] has written.
-pub fn open_in<T: DeserializeOwned>(text: &str, purpose: &str, secret: &[u8]) -> Option<(Timeline, T)> {
+pub fn open_in<T: DeserializeOwned, M: DeserializeOwned>(
+    text: &str,
+    purpose: &str,
+    secret: &[u8],
+) -> Option<Opened<T, M>> {
     let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?;
     let (body, signature) = bytes.split_at_checked(bytes.len().checked_sub(SIGNATURE_BYTES)?)?;
     mac(purpose, secret, body).verify_truncated_left(signature).ok()?;
     let (value, rest) = postcard::take_from_bytes(body).ok()?;
-    let timeline = if rest.is_empty() { Timeline::FIRST } else { postcard::from_bytes(rest).ok()? };
-    Some((timeline, value))
+    let (timeline, rest) =
+        if rest.is_empty() { (Timeline::FIRST, rest) } else { postcard::take_from_bytes(rest).ok()? };
+    let marks = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+    Some(Opened { value, timeline, marks })
 }
 
 fn mac(purpose: &str, secret: &[u8], body: &[u8]) -> Hmac<Sha256> {

@@ -68,7 +68,7 @@ async fn read_page(
     let mut content = Vec::new();
     while content.len() < OBJECT_BYTES {
         let request = CopyRequest { after: after.take(), items_max: usize::MAX, min_index };
-        let CopyPage { index, items, is_last, is_sealed } =
+        let CopyPage { index, items, is_last, is_sealed, .. } =
             upload.node.copy_local_items(&upload.replica, request).await?;
         if is_sealed {
             return Err(Error::Moved);

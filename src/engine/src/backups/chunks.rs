@@ -194,6 +194,7 @@ impl Source for LocalLog<'_> {
             let entries = log.read(group, from, last + 1, READ_BYTES)?;
             let next = entries.last().map(|(at, _)| Cursor { index: at.index + 1, ordinal: 0 });
             Ok(Page {
+                mark: None,
                 records: entries
                     .into_iter()
                     .filter_map(|(at, payload)| archived(at.index, payload, keeps_checkpoints))

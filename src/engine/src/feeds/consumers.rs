@@ -43,7 +43,7 @@ use super::{
     progress::{checkpoint_holder, consumer_reader, decode_position},
     triggers::{Placement, check_filter, find_streams, require_members},
 };
-use crate::node::{LOOKUPS_MAX, ReadTimeline};
+use crate::node::{LOOKUPS_MAX, Marks, ReadTimeline};
 
 /// Longest name of a consumer, bytes. Our own limit.
 pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 255;
@@ -147,10 +147,11 @@ impl Feeds {
     }
 
     /// A consumer's positions in all shards, as text that clients can start from.
-    pub(crate) fn position(&self, table: &Table, consumer: &Consumer) -> String {
+    pub(crate) async fn position(&self, table: &Table, consumer: &Consumer) -> String {
         let positions = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
         let position = TablePosition { table: table.id, positions: positions.collect_tree() };
-        position.seal(table.timeline(), &self.node.catalog().secret)
+        let marks = position.find_marks(&self.node).await;
+        position.seal(table.timeline(), &marks, &self.node.catalog())
     }
 
     /// Deletes a consumer; its members' calls end.
@@ -321,9 +322,10 @@ impl Feeds {
                 let (streams, positions) = self.initial_positions(table, &options).await?;
                 (Some(streams), positions)
             };
+        let position = TablePosition { table: table.id, positions: positions.clone() };
+        let marks = if options.is_exclusive { position.find_marks(&self.node).await } else { Marks::new() };
         let start = options.is_exclusive.then(|| ExclusiveStart {
-            position: TablePosition { table: table.id, positions: positions.clone() }
-                .seal(timeline.timeline(), &catalog.secret),
+            position: position.seal(timeline.timeline(), &marks, &catalog),
             timeline: format!("{}/{}/{}", catalog.cluster_id, table.id.0, table.recoveries),
             recoveries: table.recoveries,
         });
@@ -368,7 +370,7 @@ impl Feeds {
         options: &OpenConsumer,
     ) -> Result<(Streams, Positions), Error> {
         if options.start == ConsumerStart::Position {
-            return self.saved_positions(table, options);
+            return self.saved_positions(table, options).await;
         }
         let (streams, _, view_type) =
             self.node.look_up(|catalog| find_streams(catalog, &options.table, None)).await?;
@@ -387,10 +389,14 @@ impl Feeds {
         Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(start))).collect_tree()))
     }
 
-    fn saved_positions(&self, table: &Table, options: &OpenConsumer) -> Result<(Streams, Positions), Error> {
+    async fn saved_positions(
+        &self,
+        table: &Table,
+        options: &OpenConsumer,
+    ) -> Result<(Streams, Positions), Error> {
         let text = options.position.as_deref().unwrap_or_default();
         let catalog = self.node.catalog();
-        let (issued_in, position) = TablePosition::open(text, &catalog.secret).ok_or_else(|| {
+        let (issued_in, marks, position) = TablePosition::open(text, &catalog.secret).ok_or_else(|| {
             Error::Invalid("this is not a consumer's position, or it is from another cluster".to_owned())
         })?;
         if position.table != table.id {
@@ -399,6 +405,7 @@ impl Feeds {
         let first_ms = position.positions.keys().map(|shard| shard.stream_ms).min();
         let streams = Streams::Since(first_ms.unwrap_or(0));
         if !position.is_lost(issued_in, &catalog, table) {
+            self.node.ensure_all_kept(table.id, &marks).await?;
             return Ok((streams, position.among(table, streams)));
         }
         if !options.is_exclusive {

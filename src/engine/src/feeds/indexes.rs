@@ -145,7 +145,7 @@ impl Source for Entries<'_> {
         }
         let records = read?;
         let index = records.last().map_or(first, |(index, _)| index + 1);
-        Ok(Page { records, next: Some(Cursor { index, ordinal: 0 }) })
+        Ok(Page { records, next: Some(Cursor { index, ordinal: 0 }), mark: None })
     }
 }
 

@@ -99,6 +99,7 @@ pub(crate) fn holds_data(group: GroupId, payload: &Bytes) -> bool {
         | Control::Due(_)
         | Control::KnownCheckpoints { .. } => true,
         Control::OpenShard { .. }
+        | Control::Era(_)
         | Control::Digest { .. }
         | Control::Misdated(_)
         | Control::CloseShard { .. }

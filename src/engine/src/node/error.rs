@@ -70,10 +70,10 @@ pub enum Error {
     /// *Rejected*: the position lies below the trim horizon.
     #[error("The operation attempted to read past the oldest stream record in a shard.")]
     Trimmed,
-    /// *Rejected*: the position lies in a part of the stream that a recovery has lost. Never sent between nodes.
+    /// *Rejected*: the position lies in a part of the stream that a recovery or a restored snapshot has lost.
     #[error(
-        "The position lies beyond the changes that survived a recovery of the cluster. The reader has seen changes that the \
-         table no longer has: read the table again, and then the stream from a new position."
+        "The position lies beyond the changes that survived a recovery of the cluster, or a restore of its disks. The reader has \
+         seen changes that the table no longer has: read the table again, and then the stream from a new position."
     )]
     LostPosition,
     /// *Rejected*: the iterator is older than 15 minutes.

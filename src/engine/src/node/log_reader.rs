@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use watertable_core::{
     catalog::{ShardKey, ShardPosition},
     partition::DueTicket,
-    stream::{Cursor, Record, StreamArn},
+    stream::{Cursor, Mark, Record, StreamArn},
 };
 
 use crate::node::{ChangePage, Error, LoggedChange, Node, PAGE_BYTES, RecordsRequest, Replica, ShardRef};
@@ -22,6 +22,8 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A reader's position in one shard or log, and the rules by which it moves.
 pub struct LogReader {
     position: ShardPosition,
+    /// The last entry that it has seen. It may be beyond the position, which can be moved back.
+    mark: Option<Mark>,
     /// Whether the last page was empty.
     is_idle: bool,
     wakes_at_any_entry: bool,
@@ -45,6 +47,8 @@ pub struct PageRequest {
     pub(crate) wakes_at_any_entry: bool,
     /// Present if a trigger or a consumer reads.
     pub(crate) registration: Option<Registration>,
+    /// The last entry that the reader may have seen.
+    pub(crate) mark: Option<Mark>,
 }
 
 /// Consecutive records.
@@ -52,6 +56,8 @@ pub struct Page<R> {
     pub(crate) records: Vec<R>,
     /// Where to continue; `None`: the shard is closed and has no more records.
     pub(crate) next: Option<Cursor>,
+    /// The mark of its end, if the source names one.
+    pub(crate) mark: Option<Mark>,
 }
 
 /// Where a reader's pages come from.
@@ -68,7 +74,7 @@ pub trait Source {
 impl LogReader {
     /// Creates a reader that continues from a position.
     pub fn new(position: ShardPosition) -> Self {
-        Self { position, is_idle: false, wakes_at_any_entry: false, registration: None }
+        Self { position, mark: None, is_idle: false, wakes_at_any_entry: false, registration: None }
     }
 
     /// Reads as a trigger or a consumer, with its ticket if it was restored.
@@ -84,6 +90,16 @@ impl LogReader {
     /// How far it has read.
     pub fn position(&self) -> &ShardPosition {
         &self.position
+    }
+
+    /// The last entry that it has seen, as far as that is known.
+    pub fn mark(&self) -> Option<Mark> {
+        self.mark
+    }
+
+    /// Notes that it has seen an entry. From then on, it gets [`Error::LostPosition`] from a log that lacks the entry.
+    pub fn note(&mut self, mark: Option<Mark>) {
+        self.mark = self.mark.max(mark);
     }
 
     pub(crate) fn seek(&mut self, position: ShardPosition) {
@@ -110,6 +126,7 @@ impl LogReader {
             wait_ms,
             wakes_at_any_entry: self.wakes_at_any_entry,
             registration: self.registration,
+            mark: self.mark,
         })
     }
 
@@ -121,6 +138,7 @@ impl LogReader {
         match response {
             Ok(page) => {
                 self.is_idle = page.records.is_empty();
+                self.note(page.mark);
                 match &mut self.position {
                     ShardPosition::Copying { next, .. } => *next = page.next,
                     position if page.next.is_some() => *position = ShardPosition::At(page.next),
@@ -147,7 +165,7 @@ impl LogReader {
 impl PageRequest {
     /// A request that does not wait for records.
     pub(crate) fn at_once(cursor: Option<Cursor>, records_max: usize) -> Self {
-        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false, registration: None }
+        Self { cursor, records_max, wait_ms: 0, wakes_at_any_entry: false, registration: None, mark: None }
     }
 
     /// The same for a trigger or a consumer, with its ticket if it was restored.
@@ -167,8 +185,8 @@ impl PageRequest {
         }
     }
 
-    pub(super) fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
-        let Self { cursor, records_max, wait_ms, wakes_at_any_entry, registration } = self;
+    pub(crate) fn in_shard(self, ShardKey { stream_ms, group }: ShardKey) -> RecordsRequest {
+        let Self { cursor, records_max, wait_ms, wakes_at_any_entry, registration, mark } = self;
         let bytes_max = PAGE_BYTES;
         RecordsRequest {
             group,
@@ -184,6 +202,7 @@ impl PageRequest {
             timeline: None,
             due: registration.and_then(|registration| registration.due),
             sees_backlog: registration.is_some(),
+            mark,
         }
     }
 }
@@ -200,9 +219,9 @@ impl Source for LocalShard {
     const RETRY_DELAY: Duration = Duration::from_millis(100);
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
-        let ChangePage { changes, next } =
+        let ChangePage { changes, next, mark } =
             self.node.read_local_records(&self.replica, request.in_shard(self.shard)).await?;
-        Ok(Page { records: changes, next })
+        Ok(Page { records: changes, next, mark })
     }
 }
 
@@ -216,9 +235,9 @@ impl Source for RoutedShard {
     type Record = LoggedChange;
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<LoggedChange>, Error> {
-        let (ChangePage { changes, next }, is_confirmed) =
+        let (ChangePage { changes, next, mark }, is_confirmed) =
             self.node.read_confirmed_records(request.in_shard(self.shard)).await?;
-        confirmed(Page { records: changes, next }, is_confirmed)
+        confirmed(Page { records: changes, next, mark }, is_confirmed)
     }
 }
 
@@ -237,7 +256,7 @@ impl Source for StreamShard<'_> {
 
     async fn fetch(&self, request: PageRequest) -> Result<Page<Record>, Error> {
         let page = self.node.records(self.stream, self.shard, request).await?;
-        confirmed(Page { records: page.records, next: page.next }, page.is_confirmed)
+        confirmed(Page { records: page.records, next: page.next, mark: page.mark }, page.is_confirmed)
     }
 }
 

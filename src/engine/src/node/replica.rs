@@ -6,6 +6,7 @@
 
 pub(super) mod dedup;
 pub(crate) mod deletion;
+pub(super) mod era;
 mod evaluation;
 pub(super) mod freshness;
 mod habit;
@@ -67,6 +68,7 @@ pub(super) struct Context {
     pub items: Arc<dyn Items>,
     pub log: Log,
     pub catalog: watch::Receiver<Arc<Catalog>>,
+    pub catalog_wait: era::CatalogWait,
     pub tasks: Tasks,
     pub reporter: Reporter,
     pub metrics: Arc<Metrics>,
@@ -340,6 +342,9 @@ impl ReplicaLoop {
         }
         if !self.backlog.is_empty() && !self.group.read_barrier().await {
             return self.refuse(no_quorum, |_| false);
+        }
+        if self.needs_era() {
+            return self.propose_era(term).await;
         }
         if self.state.borrow().sealed.is_some() {
             self.refuse_after_seal();
@@ -709,6 +714,7 @@ fn frees_space(control: &Control) -> bool {
         Control::Progress(_)
         | Control::Indexes(_)
         | Control::BackfillExpiry { .. }
+        | Control::Era(_)
         | Control::Vectors(_)
         | Control::Due(_)
         | Control::Digest { .. }

@@ -8,6 +8,7 @@ mod flushes;
 pub(super) mod follow;
 mod holds;
 pub(super) mod index_reads;
+pub(crate) mod marks;
 pub(super) mod offload;
 pub(super) mod reader;
 mod recent_chunks;
@@ -27,7 +28,7 @@ use watertable_core::{
         limits::RECORDS_PER_PAGE_MAX,
     },
     partition::item_key,
-    stream::{Cursor, Record, RecordBuilder, SequenceNumber, ShardId, Start, StreamArn},
+    stream::{Cursor, Mark, Record, RecordBuilder, SequenceNumber, ShardId, Start, StreamArn},
 };
 
 use self::timeline::{ReadTimeline, timeline_of};
@@ -92,6 +93,8 @@ pub struct RecordsPage {
     pub view_type: StreamViewType,
     /// Where to continue; `None`: the shard is closed and has no more records.
     pub next: Option<Cursor>,
+    /// The mark of the page's end, if the replica names one.
+    pub mark: Option<Mark>,
     /// False for an empty page that no leader has confirmed: there may be records that it does not show.
     pub is_confirmed: bool,
 }
@@ -157,6 +160,7 @@ impl ShardRef {
             timeline: None,
             due: None,
             sees_backlog: false,
+            mark: None,
         }
     }
 }
@@ -217,7 +221,7 @@ impl Node {
             }
             _ => {}
         }
-        Ok(Some(RecordsPage { records: Vec::new(), view_type, next: None, is_confirmed: true }))
+        Ok(Some(RecordsPage { records: Vec::new(), view_type, next: None, mark: None, is_confirmed: true }))
     }
 
     /// All streams, of one table or of all, sorted by ARN.
@@ -360,7 +364,7 @@ impl Node {
         shard: ShardRef,
         request: PageRequest,
     ) -> Result<RecordsPage, Error> {
-        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry, registration } = request;
+        let PageRequest { cursor, records_max, wait_ms, wakes_at_any_entry, registration, mark } = request;
         let (resolved, span) = self.find_shard(arn, shard).await?;
         let request = RecordsRequest {
             records_max: records_max.min(RECORDS_PER_PAGE_MAX),
@@ -369,11 +373,15 @@ impl Node {
             wakes_at_any_entry,
             due: registration.and_then(|registration| registration.due),
             sees_backlog: registration.is_some(),
+            mark,
             ..shard.request(span, arn.stream_ms, cursor)
         };
         let (page, is_confirmed) = match span.closed.zip(cursor) {
             Some((closed, cursor)) if cursor.index >= closed => {
-                (ChangePage { changes: Vec::new(), next: None }, true)
+                // The shard may have been closed after the log went back, with records that this reader has not seen.
+                let key = ShardKey { stream_ms: arn.stream_ms, group: span.id.group };
+                Box::pin(self.ensure_kept(resolved.table, key, mark)).await?;
+                (ChangePage::END, true)
             }
             _ => self.read_confirmed_records(request).await?,
         };
@@ -399,7 +407,13 @@ impl Node {
             page.changes.into_iter().map(|change| project(&projection, change)).collect();
         let records = records.map_err(|error| Error::internal("could not decode a logged change", &error))?;
         self.shared.metrics.record_stream_read(&records);
-        Ok(RecordsPage { records, view_type: projection.view_type, next: page.next, is_confirmed })
+        Ok(RecordsPage {
+            records,
+            view_type: projection.view_type,
+            next: page.next,
+            mark: page.mark,
+            is_confirmed,
+        })
     }
 
     /// Reads records on any replica, and has the leader confirm an empty page. Also returns whether the page is
@@ -444,6 +458,9 @@ pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Resul
     let key = item_key(&change.key);
     let record = projection.record(cursor, change.now_ms, key, change.existed, change.old, change.new)?;
     Ok(Record {
+        sequence_number: projection
+            .numbering
+            .number_at(Mark { index: change.index, era: change.era }, change.ordinal),
         event_id: change.event_id.unwrap_or_else(|| projection.event_id(cursor, change.salt)),
         is_expiry: change.is_expiry,
         transaction: change.transaction,

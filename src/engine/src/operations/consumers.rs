@@ -271,10 +271,10 @@ async fn describe_from_local_catalog(
             .filter(|_| caller.authorize_records(&table.name).is_ok())
             .unwrap_or_default(),
         // During a copy, it contains keys of items.
-        position: caller
-            .authorize_records(&table.name)
-            .map(|()| caller.feeds().position(table, consumer))
-            .unwrap_or_default(),
+        position: match caller.authorize_records(&table.name) {
+            Ok(()) => caller.feeds().position(table, consumer).await,
+            Err(_) => String::new(),
+        },
         shards,
         later_shards,
         // A problem may quote an item.

@@ -11,18 +11,19 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use watertable_core::{
+    catalog::ShardKey,
     delivery::{Filter, mistake_in},
     model::misdated::MisdatedSpans,
     model::{Corrupt, Item, ItemKey},
     search::{Found, Merge, Order, Selector, Step, Stretch},
-    stream::{Cursor, EventName, Record, ShardId, StreamArn, label_of, token},
+    stream::{Cursor, EventName, Mark, Record, ShardId, StreamArn, label_of, token},
 };
 
 use super::{invalid, page_size, streams};
 use crate::{
     feeds::{check_filter, require_members},
     guard::Guarded,
-    node::{Error, LoggedChange, StreamSearch, project},
+    node::{Error, LoggedChange, Marks, StreamSearch, project},
 };
 
 /// A page ends with this many records or intervals, or bytes: with one more record, it is below gRPC's usual limit.
@@ -142,6 +143,14 @@ struct Token {
     complete_from_ms: u64,
 }
 
+impl Token {
+    /// The marks of a token that was issued without any.
+    fn marks_before_eras(&self, stream_ms: u64) -> Marks {
+        let mark = |it: &Stretch| (ShardKey { stream_ms, group: it.group }, Mark::before_eras(it.rest.end));
+        self.stretches.iter().map(mark).collect()
+    }
+}
+
 type Hit = Found<(ShardId, Record)>;
 
 /// The next page of a search.
@@ -155,20 +164,23 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
     let secret = caller.node().catalog().secret;
     let purpose = format!("search {arn} {from_ms} {:?}", (to_ms, hash, request.order));
     let timeline = search.table().timeline();
-    let Token { stretches, entries, complete_from_ms } = match &request.token {
+    let (Token { stretches, entries, complete_from_ms }, marks) = match &request.token {
         Some(text) => {
-            let opened = token::open_in(text, &purpose, &secret);
-            let (issued_in, token) = opened.ok_or_else(|| invalid("the page token is not of this search"))?;
-            if issued_in != timeline {
+            let opened = token::open_in::<Token, Marks>(text, &purpose, &secret);
+            let opened = opened.ok_or_else(|| invalid("the page token is not of this search"))?;
+            if opened.timeline != timeline {
                 return Err(Error::LostPosition);
             }
-            token
+            let marks = opened.marks.unwrap_or_else(|| opened.value.marks_before_eras(arn.stream_ms));
+            caller.node().ensure_all_kept(search.table().id, &marks).await?;
+            (opened.value, marks)
         }
         None => {
             let extent = search.locate(from_ms, to_ms.map(|ms| ms.saturating_add(LATE_MS)), hash).await?;
             request.selection.check_times(&extent.misdated)?;
             let entries = extent.stretches.iter().map(Stretch::entries).sum();
-            Token { stretches: extent.stretches, entries, complete_from_ms: extent.complete_from_ms }
+            let complete_from_ms = extent.complete_from_ms;
+            (Token { stretches: extent.stretches, entries, complete_from_ms }, extent.marks)
         }
     };
     let page = Page { complete_from_ms, complete_to_ms: search.stream()?.ended_ms, ..Page::default() };
@@ -176,7 +188,8 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
     let stretches = pager.fill(stretches, limit).await?;
     let left: u64 = stretches.iter().map(Stretch::entries).sum();
     let rest = Token { stretches, entries, complete_from_ms: pager.page.complete_from_ms };
-    let next = (!rest.stretches.is_empty()).then(|| token::seal_in(timeline, &rest, &purpose, &secret));
+    let next =
+        (!rest.stretches.is_empty()).then(|| token::seal_in(timeline, &marks, &rest, &purpose, &secret));
     Ok(Page { next, progress: 1.0 - left as f32 / entries.max(1) as f32, ..pager.page })
 }
 

@@ -10,15 +10,17 @@ use watertable_core::{
         codec::decode_item,
         id::{GroupId, Timeline},
     },
-    stream::{Cursor, IteratorPosition, Record, SequenceNumber, ShardId, ShardIterator, Start, StreamArn},
+    stream::{
+        Cursor, IteratorPosition, Mark, Record, SequenceNumber, ShardId, ShardIterator, Start, StreamArn,
+    },
 };
 
 use super::{cut_to_page, invalid, page_size, subscriptions, tables};
 use crate::{
     guard::Guarded,
     node::{
-        Error, ReadTimeline, RecordsPage, ShardRef, ShardView, StreamView, check_generation,
-        log_reader::PageRequest,
+        Error, ReadTimeline, RecordsPage, ShardRef, ShardView, StreamView, log_reader::PageRequest,
+        mark_of_number,
     },
 };
 
@@ -134,7 +136,7 @@ pub async fn iterator(
     let stream = authorize(caller, stream_arn)?;
     let shard = listed_shard(caller, &stream, shard_id(shard)?, &from).await?;
     let timeline = ReadTimeline::of_stream(caller.node(), &stream, Timeline::FIRST).await?;
-    let cursor = start_cursor(caller, &stream, shard, from).await?;
+    let (cursor, mark) = start_position(caller, &stream, shard, from).await?;
     timeline.ensure_current(&caller.node().catalog())?;
     let position = cursor.map_or(IteratorPosition::TrimHorizon, IteratorPosition::At);
     let token = ShardIterator {
@@ -142,6 +144,7 @@ pub async fn iterator(
         shard,
         position,
         timeline: timeline.timeline(),
+        mark,
         issued_ms: caller.now_ms(),
         nonce: caller.node().random(),
     };
@@ -173,23 +176,23 @@ fn shard_id(text: &str) -> Result<ShardId, Error> {
     ShardId::parse(text).ok_or_else(missing)
 }
 
-/// Where a reader of a shard starts; `None`: at the trim horizon. Errors: `Invalid` if that is in the future or outside
-/// the shard.
-async fn start_cursor(
+/// Where a reader of a shard starts, and the mark of that position; `None`: at the trim horizon. Errors: `Invalid` if that is in
+/// the future or outside the shard.
+async fn start_position(
     caller: &Guarded,
     stream: &StreamArn,
     shard: ShardId,
     from: IteratorStart<'_>,
-) -> Result<Option<Cursor>, Error> {
-    let start = match from {
-        IteratorStart::TrimHorizon => Start::TrimHorizon,
-        IteratorStart::Latest => Start::Latest,
-        IteratorStart::At(text) => Start::At(cursor(caller, stream, shard, text).await?),
-        IteratorStart::After(text) => Start::After(cursor(caller, stream, shard, text).await?),
+) -> Result<(Option<Cursor>, Option<Mark>), Error> {
+    let (start, mark) = match from {
+        IteratorStart::TrimHorizon => (Start::TrimHorizon, None),
+        IteratorStart::Latest => (Start::Latest, None),
+        IteratorStart::At(text) => numbered_start(caller, stream, shard, text, Start::At).await?,
+        IteratorStart::After(text) => numbered_start(caller, stream, shard, text, Start::After).await?,
         IteratorStart::Timestamp(ms) if ms > caller.now_ms() => {
             return Err(invalid("Timestamp must not be in the future"));
         }
-        IteratorStart::Timestamp(ms) => Start::Timestamp(ms),
+        IteratorStart::Timestamp(ms) => (Start::Timestamp(ms), None),
     };
     match caller.node().locate_iterator(stream, shard, start).await {
         Err(missing @ Error::NotFound(_)) => {
@@ -200,36 +203,63 @@ async fn start_cursor(
                 Start::After(cursor) => Some(cursor.next()),
             };
             caller.node().end_of_forgotten(stream, shard, cursor).await?.ok_or(missing)?;
-            Ok(cursor)
+            Ok((cursor, mark))
         }
-        cursor => cursor,
+        Ok(Some(cursor)) if matches!(start, Start::Latest | Start::Timestamp(_)) && cursor != Cursor::END => {
+            let shard = ShardKey { stream_ms: stream.stream_ms, group: shard.group };
+            Ok((Some(cursor), caller.node().mark_at(shard, cursor).await?))
+        }
+        cursor => Ok((cursor?, mark)),
     }
 }
 
-/// The cursor of a sequence number, which must lie in the shard.
-async fn cursor(caller: &Guarded, stream: &StreamArn, shard: ShardId, text: &str) -> Result<Cursor, Error> {
+/// The start at or after a sequence number, which must lie in the shard, and its mark.
+async fn numbered_start(
+    caller: &Guarded,
+    stream: &StreamArn,
+    shard: ShardId,
+    text: &str,
+    start: fn(Cursor) -> Start,
+) -> Result<(Start, Option<Mark>), Error> {
     let number = sequence_number(text)?;
+    let start = start(Cursor::at(number));
     let view = caller.node().stream(stream).await?.shards.into_iter().find(|view| view.id == shard);
-    check_number(caller, stream, shard.group, number).await?;
-    if view.is_none_or(|view| view.ending.is_none_or(|ending| number <= ending)) {
-        Ok(Cursor::at(number))
-    } else {
-        Err(invalid(format!("Invalid SequenceNumber: {text} lies outside the shard")))
+    let mark = match check_number(caller, stream, shard.group, number).await {
+        // Triggers and consumers show the number of the next entry, which may not be logged yet.
+        Err(Error::LostPosition) if matches!(start, Start::At(Cursor { index: 1.., ordinal: 0 })) => {
+            let before = SequenceNumber { index: number.index - 1, ..number };
+            check_number(caller, stream, shard.group, before).await?
+        }
+        mark => mark?,
+    };
+    let is_beyond = |ending: SequenceNumber| Cursor::at(number) > Cursor::at(ending);
+    if view.is_some_and(|view| view.ending.is_some_and(is_beyond)) {
+        return Err(invalid(format!("Invalid SequenceNumber: {text} lies outside the shard")));
     }
+    Ok((start, mark))
 }
 
-/// Errors: `LostPosition` or `Invalid` if the partition has another generation at the place of a sequence number.
+/// The mark of a sequence number. Errors: `LostPosition` or `Invalid` if the partition does not have the number's entry.
 async fn check_number(
     caller: &Guarded,
     stream: &StreamArn,
     group: GroupId,
     number: SequenceNumber,
-) -> Result<(), Error> {
-    let check = || check_generation(&caller.node().catalog(), stream.stream_ms, group, number);
-    if check().is_err() {
-        caller.node().catch_up().await?; // this node may not have heard of a recovery yet
+) -> Result<Option<Mark>, Error> {
+    let node = caller.node();
+    let check = async || {
+        let mark = mark_of_number(&node.catalog(), stream.stream_ms, group, number)?;
+        let shard = ShardKey { stream_ms: stream.stream_ms, group };
+        node.ensure_kept(node.table_of_stream(stream)?, shard, mark).await?;
+        Ok(mark)
+    };
+    match check().await {
+        Err(Error::LostPosition | Error::Invalid(_)) => {
+            node.catch_up().await?; // this node may not have heard of a recovery yet
+            check().await
+        }
+        mark => mark,
     }
-    check()
 }
 
 /// Whether the leader confirms that no change which was acknowledged before this call follows an iterator.
@@ -248,7 +278,7 @@ pub async fn is_at_end(caller: &Guarded, iterator: &str) -> bool {
 pub fn position_of(caller: &Guarded, iterator: &str) -> Option<SequenceNumber> {
     let token = ShardIterator::open(iterator, &caller.node().catalog().secret, caller.now_ms()).ok()?;
     let IteratorPosition::At(cursor) = token.position else { return None };
-    Some(subscriptions::number_before(caller, &token.stream, token.shard, cursor))
+    Some(subscriptions::number_before(caller, &token.stream, token.shard, cursor, token.mark))
 }
 
 /// A page of records, and the iterator for the next page; `None` at the end of the shard.
@@ -271,12 +301,11 @@ pub async fn records(
     let position = ShardPosition::At(cursor.filter(|cursor| *cursor != Cursor::END));
     let shard = ShardKey { stream_ms: token.stream.stream_ms, group: token.shard.group };
     timeline.ensure_kept(&caller.node().catalog(), token.timeline, shard, &position)?;
-    let page = match caller
-        .node()
-        .records(&token.stream, ShardRef::Listed(token.shard), PageRequest::at_once(cursor, limit))
-        .await
-    {
+    let request = PageRequest { mark: token.mark, ..PageRequest::at_once(cursor, limit) };
+    let page = match caller.node().records(&token.stream, ShardRef::Listed(token.shard), request).await {
         Err(missing @ Error::NotFound(_)) => {
+            let table = caller.node().table_of_stream(&token.stream)?;
+            Box::pin(caller.node().ensure_kept(table, shard, token.mark)).await?;
             caller.node().end_of_forgotten(&token.stream, token.shard, cursor).await?.ok_or(missing)?
         }
         page => page?,
@@ -289,6 +318,7 @@ pub async fn records(
         let next = ShardIterator {
             position: IteratorPosition::At(cursor),
             timeline: timeline.timeline(),
+            mark: page.mark.or(token.mark),
             issued_ms: caller.now_ms(),
             nonce: caller.node().random(),
             ..token

@@ -9,14 +9,14 @@ use watertable_core::{
         format,
         id::{GroupId, TableId},
     },
-    stream::{Cursor, Record, SequenceNumber, ShardId, Start, StreamArn},
+    stream::{Cursor, Mark, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
 
 use super::streams::sequence_number;
 use crate::{
     feeds::{LogReader, Resolver, StreamShard, check_interval},
     guard::Guarded,
-    node::{Error, NextShard, ReadTimeline, ShardRef, SubscriptionStart},
+    node::{Error, NextShard, PositionMarks, ReadTimeline, ShardRef, SubscriptionStart},
 };
 
 /// How often to check whether a stream has been turned on, or a shard has children.
@@ -63,10 +63,11 @@ pub async fn next_shards(
     caller: &Guarded,
     stream: &StreamArn,
     positions: &Positions,
+    marks: &PositionMarks,
     ended: ShardId,
     cursor: Option<Cursor>,
 ) -> Result<Option<Vec<NextShard>>, Error> {
-    let next = match caller.node().next_shards(stream, positions, ended, cursor).await {
+    let next = match caller.node().next_shards(stream, positions, marks, ended, cursor).await {
         Err(error) if error.is_unavailable() || matches!(error, Error::Unknown) => Ok(None),
         next => next,
     };
@@ -79,9 +80,15 @@ pub fn ensure_worth_waiting(caller: &Guarded, stream: &StreamArn, shard: ShardId
     caller.node().ensure_reaches_shard(stream, shard)
 }
 
-/// The number after which a client resumes at a cursor.
-pub fn number_before(caller: &Guarded, stream: &StreamArn, shard: ShardId, cursor: Cursor) -> SequenceNumber {
-    caller.node().catalog().numbering(stream.stream_ms, shard.group).before(cursor)
+/// The number after which a client resumes at a cursor that has this mark.
+pub fn number_before(
+    caller: &Guarded,
+    stream: &StreamArn,
+    shard: ShardId,
+    cursor: Cursor,
+    mark: Option<Mark>,
+) -> SequenceNumber {
+    caller.node().catalog().numbering(stream.stream_ms, shard.group).before(cursor, mark)
 }
 
 /// Whether every node takes a position in a shard to mean that the shard's ancestors are finished.

@@ -101,8 +101,8 @@ pub struct TransactWriteOutput {
 }
 
 /// The write that acknowledges records of a consumer as part of a transaction; [`write()`] authorizes it.
-pub fn acknowledgement(caller: &Guarded, text: &str) -> Result<Write, Error> {
-    caller.feeds().acknowledge_in_transaction(text)
+pub async fn acknowledgement(caller: &Guarded, text: &str) -> Result<Write, Error> {
+    caller.feeds().acknowledge_in_transaction(text).await
 }
 
 /// Does all writes, or none. Errors: `Cancelled`, with the reasons; `TokenUsed`.

@@ -11,13 +11,14 @@ use watertable_core::{
     catalog::{ConsumerKey, ConsumerShard, ShardKey, ShardPosition},
     model::{format, id::Timeline},
     partition::{Checkpoint, ReaderId, StepResult, TransactionStep, Write, WriteAction, table_and_hash},
-    stream::token,
+    stream::token::{self, Opened},
 };
 
 use crate::feeds::{
     Error, Feeds,
     progress::{consumer_reader, encode_checkpoint},
 };
+use crate::node::Marks;
 
 const PURPOSE: &str = "acknowledgement";
 /// A token's fields have a fixed order, so the kind with a further field has a purpose of its own.
@@ -33,25 +34,27 @@ pub(crate) struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    pub(crate) fn seal(&self, timeline: Timeline, secret: &[u8]) -> String {
-        token::seal_in(timeline, self, PURPOSE, secret)
+    /// `marks`: that of the batch, in its shard.
+    pub(crate) fn seal(&self, timeline: Timeline, marks: &Marks, secret: &[u8]) -> String {
+        token::seal_in(timeline, marks, self, PURPOSE, secret)
     }
 
     /// Seals it so that it is accepted only while batch `after` is the last one whose acknowledgement is stored.
-    pub(crate) fn seal_after(&self, after: u64, timeline: Timeline, secret: &[u8]) -> String {
-        token::seal_in(timeline, &(after, self), NEXT_PURPOSE, secret)
+    pub(crate) fn seal_after(&self, after: u64, timeline: Timeline, marks: &Marks, secret: &[u8]) -> String {
+        token::seal_in(timeline, marks, &(after, self), NEXT_PURPOSE, secret)
     }
 }
 
-/// The write that an acknowledgement stands for, and the timeline in which it was issued.
-fn open(text: &str, secret: &[u8]) -> Option<(Timeline, Write)> {
-    if let Some((timeline, (after, Acknowledgement { key, reader, to }))) =
-        token::open_in(text, NEXT_PURPOSE, secret)
-    {
-        return Some((timeline, Write::new(key, WriteAction::AcknowledgeNext { reader, after, to })));
+/// The write that an acknowledgement stands for, and the history in which it was issued.
+fn open(text: &str, secret: &[u8]) -> Option<Opened<Write, Marks>> {
+    if let Some(Opened { value, timeline, marks }) = token::open_in(text, NEXT_PURPOSE, secret) {
+        let (after, Acknowledgement { key, reader, to }) = value;
+        let value = Write::new(key, WriteAction::AcknowledgeNext { reader, after, to });
+        return Some(Opened { value, timeline, marks });
     }
-    let (timeline, Acknowledgement { key, reader, to }) = token::open_in(text, PURPOSE, secret)?;
-    Some((timeline, Write::new(key, WriteAction::Acknowledge(reader, to))))
+    let Opened { value, timeline, marks } = token::open_in(text, PURPOSE, secret)?;
+    let Acknowledgement { key, reader, to } = value;
+    Some(Opened { value: Write::new(key, WriteAction::Acknowledge(reader, to)), timeline, marks })
 }
 
 impl Feeds {
@@ -65,16 +68,25 @@ impl Feeds {
     }
 
     /// The part of a transaction that acknowledges a batch.
-    pub(crate) fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
+    pub(crate) async fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
         let catalog = self.node.catalog();
         let invalid = || Error::Invalid("an acknowledgement is none of this cluster's".to_owned());
-        let (issued_in, mut write) = open(acknowledgement, &catalog.secret).ok_or_else(invalid)?;
+        let opened = open(acknowledgement, &catalog.secret).ok_or_else(invalid)?;
+        let Opened { value: mut write, timeline: issued_in, marks } = opened;
         let table = table_and_hash(&write.key).and_then(|(table, _)| catalog.tables.get(&table));
-        if table.is_some_and(|table| issued_in < table.timeline())
+        let is_lost = match table {
+            Some(table) if issued_in < table.timeline() => true,
+            Some(table) => match self.node.ensure_all_kept(table.id, &marks.unwrap_or_default()).await {
+                Err(Error::LostPosition) => true,
+                checked => checked.map(|()| false)?,
+            },
+            None => false,
+        };
+        if is_lost
             && let WriteAction::Acknowledge(_, to) | WriteAction::AcknowledgeNext { to, .. } =
                 &mut write.action
         {
-            // The batch may have changes that a recovery has lost. No stored checkpoint comes before number 0, so the
+            // The batch may have changes that the log has lost. No stored checkpoint comes before number 0, so the
             // transaction is cancelled as that of a former owner is.
             to.number = 0;
         }

@@ -41,7 +41,7 @@ use crate::feeds::{
     Error, Feeds, check_interval, is_at_risk,
     progress::{consumer_reader, encode_checkpoint},
 };
-use crate::node::{ReadTimeline, log_reader::RETRY_DELAY};
+use crate::node::{Marks, ReadTimeline, log_reader::RETRY_DELAY};
 
 /// How long a program has to acknowledge what it was sent from a shard that is to go to another member.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -173,7 +173,9 @@ pub(super) struct Member {
     stores: Pending<Result<(), Error>>,
     /// The consumer's positions: to start reading newly owned shards, and to include the others in table positions.
     looked_up: BTreeMap<ShardKey, InEpoch<ShardPosition>>,
-    lookup: Option<BoxFuture<'static, Vec<InEpoch<ShardPosition>>>>,
+    lookup: Option<BoxFuture<'static, (Vec<InEpoch<ShardPosition>>, Marks)>>,
+    /// If the program wants positions: the marks of those that were looked up, or reached in shards that it no longer owns.
+    marks: Marks,
     /// When to look up the positions in the others again.
     refresh_at: Instant,
     resolved: Option<ResolvedTimes>,
@@ -230,6 +232,7 @@ impl Member {
             stores: FuturesUnordered::new(),
             looked_up: BTreeMap::new(),
             lookup: None,
+            marks: Marks::new(),
             refresh_at: Instant::now(),
         }
     }
@@ -242,6 +245,10 @@ impl Member {
         outbox: mpsc::Sender<Result<MemberEvent, Error>>,
     ) {
         let served = self.serve(succession, inbox, &outbox).await;
+        if served == Err(Error::LostPosition) {
+            // The next member would skip the changes that have taken the places of the lost ones.
+            self.owned.clear();
+        }
         // However slowly the program reads: it would take an end without the error for that of the stream.
         let report = async move {
             if let Err(error) = served {
@@ -291,6 +298,7 @@ impl Member {
                 return Err(Error::unavailable("a partition of the table was recovered"));
             }
             self.timeline.ensure_current(&now)?;
+            self.marks.retain(|shard, _| consumer.shards.contains_key(shard));
             self.look_up_positions(consumer);
             self.sync_ownership(consumer, table);
             if consumer.has_ended(table) && self.events.is_empty() {
@@ -314,8 +322,9 @@ impl Member {
                 Some(release) = self.releases.next() => self.on_release(release),
                 Some(store) = self.stores.next() => self.on_stored(store),
                 is_idle = finished(&mut self.idle_check) => self.on_idle_check(is_idle, consumer),
-                positions = finished(&mut self.lookup) => {
+                (positions, marks) = finished(&mut self.lookup) => {
                     self.lookup = None;
+                    self.marks.extend(marks);
                     self.looked_up.extend(positions.into_iter().map(|it| (it.shard, it)));
                 }
                 () = ResolvedTimes::changed(&mut self.resolved) => {}
@@ -365,6 +374,7 @@ impl Member {
         if !wanted.is_empty() {
             let (feeds, key) = (self.feeds.clone(), self.key.clone());
             let (claims, id) = (self.options.transactions || consumer.transactions, self.id);
+            let wants_marks = self.options.positions;
             let lookup = async move {
                 let lookups = wanted.iter().map(async |(shard, assigned)| {
                     let position = match claims && assigned.owner == Some(id) {
@@ -376,7 +386,12 @@ impl Member {
                     }
                     Some(InEpoch { shard: *shard, epoch: assigned.epoch, value: position.ok()? })
                 });
-                join_all(lookups).await.into_iter().flatten().collect()
+                let found: Vec<_> = join_all(lookups).await.into_iter().flatten().collect();
+                let (table, _) = key;
+                let marked = found.iter().filter(|_| wants_marks).map(|it| (it.shard, it.value.clone()));
+                let marks =
+                    TablePosition { table, positions: marked.collect() }.find_marks(&feeds.node).await;
+                (found, marks)
             };
             self.lookup = Some(lookup.boxed());
         }
@@ -392,6 +407,9 @@ impl Member {
                 self.events.push_back(MemberEvent::Revoked(owned.stream.clone(), owned.id));
                 // The time counts on batches of this shard, which the program may now drop.
                 self.resolved_time = None;
+            }
+            if !stays && self.options.positions {
+                self.marks.extend(owned.reader.mark().map(|mark| (*shard, mark)));
             }
             stays
         });
@@ -574,10 +592,11 @@ impl Member {
             let key = reader.key(owned.table, owned.first_hash);
             let acknowledgement = Acknowledgement { key, reader, to };
             let secret = &self.feeds.node.catalog().secret;
+            let marks: Marks = owned.reader.mark().map(|mark| (shard, mark)).into_iter().collect();
             if is_sequential {
-                acknowledgement.seal_after(owned.number, self.timeline.timeline(), secret)
+                acknowledgement.seal_after(owned.number, self.timeline.timeline(), &marks, secret)
             } else {
-                acknowledgement.seal(self.timeline.timeline(), secret)
+                acknowledgement.seal(self.timeline.timeline(), &marks, secret)
             }
         });
         if !is_copy {
@@ -594,12 +613,14 @@ impl Member {
         let known = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
         let mut positions: BTreeMap<ShardKey, ShardPosition> = known.collect();
         positions.extend(self.looked_up.iter().map(|(shard, it)| (*shard, it.value.clone())));
+        let mut marks = self.marks.clone();
         for (shard, owned) in &self.owned {
+            marks.extend(owned.reader.mark().map(|mark| (*shard, mark)));
             let position = if sending == Some(*shard) { &owned.sent } else { owned.delivered() };
             positions.insert(*shard, position.clone());
         }
         let (table, _) = self.key;
-        TablePosition { table, positions }.seal(self.timeline.timeline(), &self.feeds.node.catalog().secret)
+        TablePosition { table, positions }.seal(self.timeline.timeline(), &marks, &self.feeds.node.catalog())
     }
 
     fn on_request(&mut self, request: MemberRequest, table: &Table) -> Result<(), Error> {

@@ -304,6 +304,7 @@ impl OwnedShard {
         }
         let buffered = match read {
             ReadResponse::Copied(Ok(copied)) => {
+                self.reader.note(copied.mark);
                 self.copied = Some(copied);
                 self.buffer_copy(options, now_ms)
             }
@@ -378,7 +379,8 @@ impl OwnedShard {
         } else {
             ShardPosition::Copying { after: last, next }
         };
-        let sequence_number = self.projection.numbering.before(Cursor::after_entry(copied.index));
+        let sequence_number =
+            self.projection.numbering.before(Cursor::after_entry(copied.index), copied.mark);
         let mut records = VecDeque::new();
         for (key, item) in copied.items {
             let record = self.projection.copied(sequence_number, now_ms, item_key(&key), item)?;

@@ -63,6 +63,7 @@ impl FakePartition {
                 is_expiry: false,
                 committed_ms: None,
                 salt: None,
+                era: Default::default(),
                 writer: None,
                 event_id: None,
                 transaction: None,
@@ -78,7 +79,7 @@ impl FakePartition {
                 let items: Vec<_> = rest.map(|(key, item)| (key.clone(), item.clone())).collect();
                 let (is_last, index) = (items.len() <= items_max, self.last());
                 let items = items.into_iter().take(items_max).collect();
-                ReadResponse::Copied(Ok(CopyPage { index, items, is_last, is_sealed: false }))
+                ReadResponse::Copied(Ok(CopyPage { index, items, is_last, is_sealed: false, mark: None }))
             }
             ReadRequest::Changes(PageRequest { cursor, records_max, .. }) => {
                 let from = cursor.unwrap_or(Cursor { index: 2, ordinal: 0 });
@@ -88,6 +89,7 @@ impl FakePartition {
                 ReadResponse::Changes(Ok(Page {
                     records: changes,
                     next: Some(Cursor { index: next, ordinal: 0 }),
+                    mark: None,
                 }))
             }
         }
@@ -103,6 +105,7 @@ fn table(parent: Option<ShardId>) -> Table {
         listed_from: Default::default(),
         parent,
         changes_end: None,
+        eras: Default::default(),
         rollovers: Vec::new(),
     };
     let stream = Stream {

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{Catalog, ShardKey, ShardPosition, Streams, Table},
     model::id::{TableId, Timeline},
-    stream::{Cursor, token},
+    stream::{Cursor, Mark, token},
 };
+
+use crate::node::{LOOKUPS_MAX, Marks, Node, marks};
 
 const PURPOSE: &str = "position";
 
@@ -22,13 +25,41 @@ pub(crate) struct TablePosition {
 }
 
 impl TablePosition {
-    pub(crate) fn seal(&self, timeline: Timeline, secret: &[u8]) -> String {
-        token::seal_in(timeline, self, PURPOSE, secret)
+    /// The position as text. In each shard it gets the later of two marks: the given one, and the last that the catalog knows.
+    pub(crate) fn seal(&self, timeline: Timeline, marks: &Marks, catalog: &Catalog) -> String {
+        let mark = |(shard, position): (&ShardKey, &ShardPosition)| {
+            let listed = marks::listed(catalog, self.table, *shard).and_then(|listed| {
+                let index = if position.is_done() { listed.closed? } else { position.cursor()?.last_index() };
+                Some(listed.known_eras().mark(index))
+            });
+            Some((*shard, listed.max(marks.get(shard).copied())?))
+        };
+        let marks: Marks = self.positions.iter().filter_map(mark).collect();
+        token::seal_in(timeline, &marks, self, PURPOSE, &catalog.secret)
     }
 
     /// Parses a position; `None` if this cluster did not issue it.
-    pub(crate) fn open(text: &str, secret: &[u8]) -> Option<(Timeline, Self)> {
-        token::open_in(text, PURPOSE, secret)
+    pub(crate) fn open(text: &str, secret: &[u8]) -> Option<(Timeline, Marks, Self)> {
+        let token::Opened { value, timeline, marks } = token::open_in::<Self, Marks>(text, PURPOSE, secret)?;
+        let before_eras =
+            || value.cursors().map(|(shard, cursor)| (shard, Mark::before_eras(cursor))).collect();
+        Some((timeline, marks.unwrap_or_else(before_eras), value))
+    }
+
+    /// Asks the partitions for the marks. A partition without a majority is left out, so that it does not hold up the others.
+    pub(crate) async fn find_marks(&self, node: &Node) -> Marks {
+        let cursors: Vec<_> = self.cursors().filter(|(shard, _)| node.has_live_quorum(shard.group)).collect();
+        let marks = stream::iter(cursors)
+            .map(|(shard, cursor)| async move { Some((shard, node.mark_at(shard, cursor).await.ok()??)) });
+        let marks: Vec<_> = marks.buffer_unordered(LOOKUPS_MAX).collect().await;
+        marks.into_iter().flatten().collect()
+    }
+
+    /// The cursors in the shards that are begun and not finished.
+    fn cursors(&self) -> impl Iterator<Item = (ShardKey, Cursor)> {
+        let cursors =
+            self.positions.iter().filter_map(|(shard, position)| Some((*shard, position.cursor()?)));
+        cursors.filter(|(_, cursor)| *cursor != Cursor::AFTER_GAP)
     }
 
     /// Whether a recovery has lost changes before it. The partitions that are gone do not count:
@@ -74,7 +105,7 @@ impl TablePosition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use watertable_core::model::id::GroupId;
+    use watertable_core::{model::id::GroupId, stream::EraId};
 
     #[test]
     fn positions_open_with_their_secret_only() {
@@ -86,11 +117,13 @@ mod tests {
             (shard(8, 3), ShardPosition::Done),
         ]);
         let position = TablePosition { table: TableId(4), positions };
-        let text = position.seal(Timeline(7), b"secret");
-        assert_eq!(TablePosition::open(&text, b"secret"), Some((Timeline(7), position)));
+        let catalog = Catalog::default();
+        let marks = Marks::from([(shard(7, 2), Mark { index: 9, era: EraId::default().next(5) })]);
+        let text = position.seal(Timeline(7), &marks, &catalog);
+        assert_eq!(TablePosition::open(&text, &catalog.secret), Some((Timeline(7), marks, position)));
         assert_eq!(TablePosition::open(&text, b"other"), None);
         for bad in ["", "1|", "1|AAAA", "x", &text[..text.len() - 2], &text[2..]] {
-            assert_eq!(TablePosition::open(bad, b"secret"), None, "{bad}");
+            assert_eq!(TablePosition::open(bad, &catalog.secret), None, "{bad}");
         }
     }
 }

@@ -4,7 +4,7 @@ use watertable_core::{
     delivery::{CopyProgress, Filter, Identity, ItemPage, LaneRecord, RecordFormat, Subject},
     model::{Corrupt, StreamViewType, id::GroupId},
     partition::{item_key, lane_of},
-    stream::{Cursor, Record, RecordBuilder, SequenceNumber, event_id},
+    stream::{Cursor, Mark, Record, RecordBuilder, SequenceNumber, event_id},
 };
 
 use crate::node::{CopyPage, LoggedChange, project};
@@ -49,7 +49,8 @@ impl Events {
         let mut keys = Vec::with_capacity(page.items.len());
         let mut records = Vec::new();
         for ((key, item), ordinal) in page.items.into_iter().zip(0..) {
-            let number = self.projection.numbering.number(page.index, ordinal);
+            let era = page.mark.map(|mark| mark.era).unwrap_or_default();
+            let number = self.projection.numbering.number_at(Mark { index: page.index, era }, ordinal);
             let record = self.projection.copied(number, now_ms, item_key(&key), item)?;
             let record = Record { event_id: copy.event_id(item_key(&key)), ..record };
             let event = self.event(&record, StreamViewType::NewImage)?;
@@ -123,6 +124,7 @@ mod tests {
             transaction: None,
             committed_ms: None,
             salt: None,
+            era: Default::default(),
             writer: None,
             event_id: None,
         };

@@ -574,7 +574,7 @@ impl Delivery {
     }
 
     fn on_changes(&mut self, ChangesRead { from, started_ms, has_gap, page }: ChangesRead) {
-        let Page { records: mut changes, mut next } = match page {
+        let Page { records: mut changes, mut next, .. } = match page {
             Ok(page) => page,
             Err(Error::MissingRecords(why)) => return self.block(&why),
             Err(error) if error.is_unavailable() => return,

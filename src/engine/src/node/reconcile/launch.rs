@@ -19,7 +19,7 @@ use watertable_raft::{Group, GroupConfig, LogStore, PartitionMachine, Role, Timi
 use super::{birth, hidden_calls, unapplied};
 use crate::node::{
     Node, Starvation,
-    replica::{Context, PartitionView, ReplicaLoop},
+    replica::{Context, PartitionView, ReplicaLoop, era::CatalogWait},
 };
 
 /// How long the other replicas of a new group leave the election to the preferred leader.
@@ -107,6 +107,7 @@ pub(super) async fn start_replica(
         items: shared.items.clone(),
         log: shared.log.clone(),
         catalog: shared.catalog.clone(),
+        catalog_wait: CatalogWait::new(shared.catalog_synced.subscribe()),
         tasks: shared.tasks.clone(),
         reporter: shared.reporter.clone(),
         metrics: shared.metrics.clone(),

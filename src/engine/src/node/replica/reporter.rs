@@ -41,6 +41,8 @@ pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, state: &Par
             held: held.collect_tree(),
             changes_end: changes_end.map(cursor_of),
             shard_ends: shard_ends.map(|(stream_ms, end)| (*stream_ms, cursor_of(*end))).collect_tree(),
+            eras: published.eras.outline(),
+            went_back: None,
         },
         group,
         node,

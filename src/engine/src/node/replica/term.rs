@@ -7,6 +7,7 @@ use watertable_core::{
     catalog::{Stream, Table},
     model::{HashRange, StreamViewType},
     partition::Control,
+    stream::EraId,
 };
 use watertable_raft::{PartitionState, ProposeError};
 
@@ -58,6 +59,9 @@ pub(crate) struct Term {
     is_schema_change_pending: bool,
     /// When a refused schema change may be proposed again.
     retry_at: Option<Instant>,
+    /// The last era that this run of the replica has proposed. It outlasts a term: while no other leader has begun an era, this log
+    /// has all entries of this one.
+    era: Option<EraId>,
 }
 
 impl Term {
@@ -104,7 +108,7 @@ impl Term {
     pub(crate) fn on_refused(&mut self, is_schema_change: bool, published: &PartitionState, now: Instant) {
         if is_schema_change {
             self.is_schema_change_pending = false;
-            self.retry_at = Some(now + RETRY_DELAY);
+            self.put_off_schema_change(now);
         }
         self.view_type = published.open_shard().map(|shard| shard.view_type);
     }
@@ -133,6 +137,22 @@ impl Term {
         self.begin_schema_change(indexes.map(Control::Indexes).or_else(streams)?)
     }
 
+    /// Whether the leader must begin an era before it logs anything else. A log needs none if it has no shards, or gets no more
+    /// records for certain.
+    pub(crate) fn needs_era(&self, published: &PartitionState) -> bool {
+        let may_get_records = published.open_shard().is_some()
+            || (!published.shards.is_empty() && published.sealed.is_none() && published.deleted_in.is_none());
+        may_get_records && self.era != Some(published.eras.current())
+    }
+
+    /// The entry that begins the leader's era, if it may be proposed now. It counts as a schema change.
+    pub(crate) fn begin_era(&mut self, published: &PartitionState, now_ms: u64) -> Option<Control> {
+        let id = published.eras.current().next(now_ms);
+        let entry = self.begin_schema_change(Control::Era(id))?;
+        self.era = Some(id);
+        Some(entry)
+    }
+
     /// Returns the entry if it may be proposed now, and then counts it as in flight.
     pub(crate) fn begin_schema_change(&mut self, entry: Control) -> Option<Control> {
         if self.is_schema_change_pending || self.retry_at.is_some() {
@@ -140,6 +160,11 @@ impl Term {
         }
         self.is_schema_change_pending = true;
         Some(entry)
+    }
+
+    /// Allows no schema change until a short delay is over.
+    pub(crate) fn put_off_schema_change(&mut self, now: Instant) {
+        self.retry_at = Some(now + RETRY_DELAY);
     }
 
     pub(crate) fn on_schema_change_applied(&mut self) {
@@ -255,6 +280,19 @@ mod tests {
         assert!(term.continues_after(ProposeError::LeaseExpired, Some(5)));
         assert!(!term.continues_after(ProposeError::Unknown, Some(5)), "the entry may be in the log");
         assert!(!term.continues_after(ProposeError::Refused, None), "it no longer leads");
+    }
+
+    #[test]
+    fn a_leader_writes_only_in_an_era_that_it_has_begun_itself() {
+        let mut state = published(5, 9, vec![shard(10)]);
+        let mut term = serving();
+        assert!(!term.needs_era(&published(5, 9, vec![])), "the log has no records");
+        assert!(term.needs_era(&state));
+        let Some(Control::Era(id)) = term.begin_era(&state, 1000) else { panic!("nothing is in flight") };
+        assert!(term.needs_era(&state), "the entry may be refused");
+        state.eras.begin(id, 10);
+        assert!(!term.needs_era(&state));
+        assert!(serving().needs_era(&state), "the replica was restarted, perhaps on an old copy");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use watertable_core::{
     },
     partition::{Checkpoint, DueTicket, KeyRange, PageLimits, ReaderId, Select, Write},
     planner::Usage,
-    stream::{Cursor, Start},
+    stream::{Cursor, EraId, Mark, Start},
 };
 
 /// Executes independent writes.
@@ -191,6 +191,9 @@ pub(crate) struct CopyPage {
     /// Whether the partition was sealed at `index`. The page then has no items.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_sealed: bool,
+    /// The mark of `index`. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
 }
 
 /// Reads records of a shard.
@@ -225,6 +228,9 @@ pub(crate) struct RecordsRequest {
     /// Whether it is for a registered reader, which also gets the expired records that are still kept. Since format 18.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sees_backlog: bool,
+    /// The last entry that the reader may have seen. A replica whose log has lost it refuses. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
 }
 
 /// Records of a shard, as logged (images encoded).
@@ -233,6 +239,9 @@ pub(crate) struct ChangePage {
     pub changes: Vec<LoggedChange>,
     /// Where to continue; `None`: the shard is closed and has no more records.
     pub next: Option<Cursor>,
+    /// The mark of the page's end. Absent if the replica is behind the reader, and so cannot confirm its mark. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
 }
 
 /// A change with its position in the log and its time.
@@ -264,6 +273,9 @@ pub(crate) struct LoggedChange {
     /// The id that it had in the table from which it was restored. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_id: Option<u128>,
+    /// The era of its entry. Since format 18.
+    #[serde(default, skip_serializing_if = "EraId::is_first")]
+    pub era: EraId,
 }
 
 /// The counters of a node since it started, and its sizes.

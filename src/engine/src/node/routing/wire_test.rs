@@ -141,6 +141,7 @@ fn requests_of_log_readers_keep_their_encoding() {
         timeline: None,
         due: None,
         sees_backlog: false,
+        mark: None,
         wakes_at_any_entry: false,
         group,
         stream_ms,
@@ -151,7 +152,7 @@ fn requests_of_log_readers_keep_their_encoding() {
         consistent: true,
         opened: None,
     };
-    check(records, In::Records(records), Out::Records(ChangePage { changes: Vec::new(), next: None }));
+    check(records, In::Records(records), Out::Records(ChangePage::END));
     check(
         CopyRequest { after: None, items_max: 1, min_index: 2 },
         In::Copy { behind: None, items_max: 1, at_least: 2 },

@@ -191,18 +191,21 @@ impl Node {
                 .map_err(|error| Error::internal("could not read a partition's state", &error))?;
             // After a snapshot the items are newer than the applied index.
             let index = state.applied.max(state.items_at).map_or(0, |at| at.index);
+            let eras = state.known_eras();
             if let Some(seal) = state.sealed {
                 return Ok(CopyPage {
                     index: seal.index,
                     items: Vec::new(),
                     is_last: false,
                     is_sealed: true,
+                    mark: Some(eras.mark(seal.index)),
                 });
             }
             if index < request.min_index || state.is_hollow {
                 return Err(Error::unavailable("the replica is behind"));
             }
-            read_page(&*view, index, &first, end.as_deref(), &request)
+            let page = read_page(&*view, index, &first, end.as_deref(), &request)?;
+            Ok(CopyPage { mark: Some(eras.mark(index)), ..page })
         };
         self.run_blocking(read).await?
     }
@@ -221,7 +224,7 @@ fn read_page<V: View<Error = watertable_storage::Error> + ?Sized>(
         _ => Bound::Included(first),
     };
     let to = end.map_or(Bound::Unbounded, Bound::Excluded);
-    let mut page = CopyPage { index, items: Vec::new(), is_last: true, is_sealed: false };
+    let mut page = CopyPage { index, items: Vec::new(), is_last: true, is_sealed: false, mark: None };
     let mut bytes = 0;
     let read = view.range(from, to, false, &mut |key, stored| {
         if page.items.len() >= request.items_max || bytes >= PAGE_BYTES {

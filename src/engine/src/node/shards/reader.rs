@@ -14,7 +14,7 @@ use watertable_core::{
         PageLimits,
         entry::{self, Body, Entry},
     },
-    stream::{Cursor, Start, last_before},
+    stream::{Cursor, EraId, Fate, Start, last_before},
 };
 use watertable_log as log;
 use watertable_raft::PartitionState;
@@ -34,6 +34,11 @@ use crate::node::{
 
 /// Bytes of log read at once.
 const READ_BYTES: usize = 2 * 1024 * 1024;
+
+impl ChangePage {
+    /// The page at the end of a closed shard.
+    pub(crate) const END: Self = Self { changes: Vec::new(), next: None, mark: None };
+}
 
 impl PartitionRequest for Locate {
     async fn handle(self, node: &Node, replica: &Replica) -> Result<Cursor, Error> {
@@ -158,7 +163,8 @@ impl Node {
             if !page.changes.is_empty() || page.next.is_none() || request.wait_ms == 0 || is_woken {
                 return Ok(page);
             }
-            cursor = page.next;
+            // A replica that is behind the reader's mark has not moved the reader.
+            cursor = if page.mark.is_some() || request.mark.is_none() { page.next } else { cursor };
             match tokio::time::timeout_at(deadline, published.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Error::unavailable("the replica has stopped")),
@@ -173,6 +179,21 @@ impl Node {
         state: &PartitionState,
         request: RecordsRequest,
     ) -> Result<ChangePage, Error> {
+        let eras = state.known_eras();
+        let is_behind = match request.mark.map(|mark| eras.fate(mark)) {
+            Some(Fate::Lost) => return Err(Error::LostPosition),
+            Some(Fate::Unknown) if request.consistent => return Err(Error::LostPosition),
+            Some(Fate::Unknown) => true,
+            Some(Fate::Kept) | None => false,
+        };
+        if is_behind {
+            let next = Some(request.cursor.unwrap_or_default());
+            return Ok(ChangePage { changes: Vec::new(), next, mark: None });
+        }
+        if request.records_max == 0 && request.cursor.is_none() && request.mark.is_some() {
+            // Only the mark was in question, and it may be of a stream that this log does not have.
+            return Ok(ChangePage { changes: Vec::new(), next: None, mark: request.mark });
+        }
         let Some(shard) = state.shard(request.stream_ms) else {
             return match request.cursor {
                 // This replica has not applied the entry that opens the shard yet.
@@ -180,11 +201,11 @@ impl Node {
                     Err(Error::unavailable("the replica has not opened the shard yet"))
                 }
                 // The shard was closed and is trimmed completely: nothing follows the trim horizon.
-                None => Ok(ChangePage { changes: Vec::new(), next: None }),
+                None => Ok(ChangePage::END),
                 Some(Cursor { index, ordinal })
                     if state.has_finished(request.stream_ms, Offset { index, ordinal }) =>
                 {
-                    Ok(ChangePage { changes: Vec::new(), next: None })
+                    Ok(ChangePage::END)
                 }
                 Some(_) => Err(Error::Trimmed),
             };
@@ -204,7 +225,7 @@ impl Node {
             }
             Some(cursor) => cursor.max(Cursor { index: first, ordinal: 0 }),
         };
-        let mut page = ChangePage { changes: Vec::new(), next: None };
+        let mut page = ChangePage::END;
         let mut bytes = 0;
         'page: while cursor.index <= last && page.changes.len() < request.records_max {
             let entries = match self.read_shard(group, state, cursor.index, last + 1).await {
@@ -222,9 +243,9 @@ impl Node {
                     bytes_max: request.bytes_max.saturating_sub(bytes),
                 };
                 let payload = self.shared.entry_cache.decompress(payload).map_err(corrupt);
-                let (appended, next) = match payload
-                    .and_then(|payload| append_changes(from, payload, limits, request.due, &mut page.changes))
-                {
+                let (appended, next) = match payload.and_then(|payload| {
+                    append_changes(from, eras.at(index), payload, limits, request.due, &mut page.changes)
+                }) {
                     Err(_) if !page.changes.is_empty() => {
                         let last = page.changes.last().filter(|last| last.index == index);
                         let after =
@@ -243,6 +264,8 @@ impl Node {
         }
         let drained = closed.is_some_and(|closed| cursor.index >= closed);
         page.next = (!drained).then_some(cursor);
+        let is_applied = state.applied.is_some_and(|applied| cursor.last_index() <= applied.index);
+        page.mark = is_applied.then(|| eras.mark(cursor.last_index()));
         Ok(page)
     }
 
@@ -352,6 +375,7 @@ fn readable_range(state: &PartitionState, opened: u64, closed: Option<u64>) -> (
 /// bytes and where to continue.
 fn append_changes(
     Cursor { index, ordinal }: Cursor,
+    era: EraId,
     payload: Bytes,
     limits: PageLimits,
     ticket: Option<DueTicket>,
@@ -392,6 +416,7 @@ fn append_changes(
                     salt,
                     writer: change.writer,
                     event_id: None,
+                    era,
                 };
                 if let ControlFlow::Break(next) = append(logged, change_bytes) {
                     return Ok((bytes, next));
@@ -404,7 +429,7 @@ fn append_changes(
                 |change: &DueChange| ticket.is_some_and(|ticket| change.is_for(ticket, due.attempt));
             for (position, change) in changes.filter(|(_, change)| is_admitted(change)) {
                 let change_bytes = change.bytes();
-                let logged = logged_due(Cursor { index, ordinal: position }, now_ms, change);
+                let logged = logged_due(Cursor { index, ordinal: position }, era, now_ms, change);
                 if let ControlFlow::Break(next) = append(logged, change_bytes) {
                     return Ok((bytes, next));
                 }
@@ -416,7 +441,7 @@ fn append_changes(
 }
 
 /// A restored change has the stamp of its new entry, so it is kept for the whole retention.
-fn logged_due(Cursor { index, ordinal }: Cursor, now_ms: u64, change: DueChange) -> LoggedChange {
+fn logged_due(Cursor { index, ordinal }: Cursor, era: EraId, now_ms: u64, change: DueChange) -> LoggedChange {
     LoggedChange {
         index,
         ordinal,
@@ -431,6 +456,7 @@ fn logged_due(Cursor { index, ordinal }: Cursor, now_ms: u64, change: DueChange)
         salt: None,
         writer: change.writer,
         event_id: Some(change.event_id),
+        era,
     }
 }
 

@@ -5,17 +5,17 @@ use std::{collections::BTreeMap, ops::Range};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use watertable_core::{
-    catalog::{Stream, StreamStatus, Table},
+    catalog::{ShardKey, Stream, StreamStatus, Table},
     model::misdated::{MisdatedSpan, MisdatedSpans},
     model::{format, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     search::{Order, Stretch},
-    stream::{CLOCK_OFFSET_MS_MAX, Cursor, RecordBuilder, Start, StreamArn},
+    stream::{CLOCK_OFFSET_MS_MAX, Cursor, Mark, RecordBuilder, Start, StreamArn},
 };
 use watertable_raft::PartitionState;
 
 use super::{LOOKUPS_MAX, PAGE_BYTES, StreamRef, reader::time_of, timeline::ReadTimeline};
 use crate::node::{
-    Error, LoggedChange, Node, RecordsRequest, Replica,
+    Error, LoggedChange, Marks, Node, RecordsRequest, Replica,
     routing::{partition::PartitionRequest, request::Locate},
 };
 
@@ -42,6 +42,9 @@ pub(crate) struct Bounds {
     pub newest_ms: u64,
     #[serde(default)]
     pub misdated: MisdatedSpans,
+    /// The mark of the end of `changes`. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
 }
 
 impl PartitionRequest for GetBounds {
@@ -82,7 +85,8 @@ impl PartitionRequest for GetBounds {
         for span in spans {
             misdated.add(log.extend_to_the_leap(span).await?);
         }
-        Ok(Bounds { misdated, changes, since_ms, is_whole, newest_ms: state.now_ms })
+        let mark = Some(state.known_eras().mark(changes.end.last_index()));
+        Ok(Bounds { misdated, changes, since_ms, is_whole, newest_ms: state.now_ms, mark })
     }
 }
 
@@ -130,6 +134,8 @@ impl LogOfStream<'_> {
 pub(crate) struct Extent {
     /// Parents come before their children.
     pub stretches: Vec<Stretch>,
+    /// The marks of their ends.
+    pub marks: Marks,
     /// Earlier changes of the table may be missing.
     pub complete_from_ms: u64,
     /// The latest stamp in any of the logs.
@@ -219,7 +225,8 @@ impl StreamSearch {
                 None => stream.ended_ms.filter(|_| !stream.is_discarded()).unwrap_or(self.node.now_ms()),
             };
             extent.complete_from_ms = extent.complete_from_ms.max(since_ms);
-            if let Some(Bounds { changes, newest_ms, misdated, .. }) = bounds.clone() {
+            if let Some(Bounds { changes, newest_ms, misdated, mark, .. }) = bounds.clone() {
+                extent.marks.extend(mark.map(|mark| (ShardKey { stream_ms: stream.stream_ms, group }, mark)));
                 misdated.iter().for_each(|span| extent.misdated.add(span));
                 extent.newest_ms = extent.newest_ms.max(newest_ms);
                 extent.stretches.push(Stretch { group, rest: changes, reached_ms: None, scale: 2 });
@@ -285,6 +292,7 @@ impl StreamSearch {
             timeline: None,
             due: None,
             sees_backlog: false,
+            mark: None,
         };
         let (page, _) = self.node.read_confirmed_records(request).await?;
         ReadTimeline::of(self.table()).ensure_current(&self.node.catalog())?;

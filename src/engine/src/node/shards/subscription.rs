@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use watertable_core::{
-    catalog::{Catalog, Gap, Positions, ShardSpan, ShardTree},
-    stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
+    catalog::{Catalog, Gap, Positions, ShardKey, ShardSpan, ShardTree},
+    model::id::GroupId,
+    stream::{Cursor, Mark, SequenceNumber, ShardId, Start, StreamArn},
 };
 
 use super::{
     LOOKUPS_MAX, ShardRef, StreamRef,
-    timeline::{ReadTimeline, check_generation},
+    timeline::{ReadTimeline, mark_of_number},
 };
 use crate::node::{Error, Node, routing::request::RecordsRequest};
 
@@ -21,6 +22,8 @@ pub struct NextShard {
     pub id: ShardId,
     /// Where to start, and the number after which a client would resume there; `None`: at the trim horizon.
     pub start: Option<(Cursor, SequenceNumber)>,
+    /// The last entry that the client may have seen.
+    pub mark: Option<Mark>,
     /// Whether the client has a position in a descendant. Then it is no gap if the shard is trimmed.
     pub is_passed: bool,
 }
@@ -29,7 +32,9 @@ pub struct NextShard {
 pub struct SubscriptionStart {
     /// The client's positions, and those that its start stands for.
     pub positions: Positions,
-    /// The latter and the starts in the roots, as a client would resume there.
+    /// Their marks.
+    pub marks: PositionMarks,
+    /// The positions that its start stands for and the starts in the roots, as a client would resume there.
     pub placed: Vec<(ShardId, SequenceNumber)>,
     /// The shards of the client's positions that are trimmed, and that the roots continue.
     pub trimmed: Vec<ShardId>,
@@ -38,6 +43,9 @@ pub struct SubscriptionStart {
     /// The timeline in which the positions were checked.
     pub timeline: ReadTimeline,
 }
+
+/// The marks of a subscription's positions, by their partitions and cursors.
+pub type PositionMarks = BTreeMap<(GroupId, Cursor), Mark>;
 
 impl From<Gap> for Error {
     fn from(_: Gap) -> Self {
@@ -61,6 +69,7 @@ impl Node {
             self.catch_up().await?; // another node may have shown these shards, or numbers from after a recovery
             resolved = self.find_stream(&self.catalog(), arn)?;
         }
+        let mut marks = self.check_resumed(&resolved, resume).await?;
         let mut positions = resolved.known(resume)?;
         let timeline = ReadTimeline::of(resolved.table());
         if positions.len() < resume.len() && !timeline.timeline().is_first() {
@@ -83,18 +92,55 @@ impl Node {
         }
         let newest: BTreeMap<_, _> = unplaced.iter().map(|span| (span.id.group, *span)).collect();
         let starts = stream::iter(newest.into_values()).map(|span| async move {
-            Ok::<_, Error>((span.id.group, self.locate_start(arn, span, start).await?))
+            let cursor = self.locate_start(arn, span, start).await?;
+            // The catalog knows the era of a shard's end, and a split partition need not be woken for it.
+            let shard = ShardKey { stream_ms: arn.stream_ms, group: span.id.group };
+            let mark = if span.end() == Some(cursor) { None } else { self.mark_at(shard, cursor).await? };
+            Ok::<_, Error>((span.id.group, cursor, mark))
         });
-        tree.place(&mut positions, &unplaced, &starts.buffer_unordered(LOOKUPS_MAX).try_collect().await?);
+        let starts: Vec<_> = starts.buffer_unordered(LOOKUPS_MAX).try_collect().await?;
+        marks.extend(starts.iter().filter_map(|(group, cursor, mark)| Some(((*group, *cursor), (*mark)?))));
+        tree.place(
+            &mut positions,
+            &unplaced,
+            &starts.iter().map(|(group, cursor, _)| (*group, *cursor)).collect(),
+        );
         let placed = positions.iter().filter(|(id, _)| !named.contains(id));
-        let mut placed: Vec<_> =
-            placed.map(|(id, cursor)| (*id, number_before(&resolved.catalog, arn, *id, *cursor))).collect();
-        let roots = self.enter_shards(&resolved.catalog, &tree, arn, &positions, None).await?;
+        let mut placed: Vec<_> = placed
+            .map(|(id, cursor)| (*id, number_before(&resolved.catalog, arn, *id, *cursor, &marks)))
+            .collect();
+        let roots = self.enter_shards(&resolved.catalog, &tree, arn, &positions, &marks, None).await?;
         let unplaced_roots = roots.iter().filter(|root| !positions.contains_key(&root.id));
         placed.extend(unplaced_roots.filter_map(|root| Some((root.id, root.start?.1))));
         let is_continued = |id: &ShardId| roots.iter().any(|root| tree.is_ancestor(*id, root.id));
         let trimmed = named.into_iter().filter(is_continued).collect();
-        Ok(SubscriptionStart { positions, placed, trimmed, roots, timeline })
+        Ok(SubscriptionStart { positions, marks, placed, trimmed, roots, timeline })
+    }
+
+    /// The marks of a client's positions. Errors: `LostPosition` if the stream has lost one of them.
+    async fn check_resumed(
+        &self,
+        resolved: &StreamRef,
+        resume: &BTreeMap<ShardId, SequenceNumber>,
+    ) -> Result<PositionMarks, Error> {
+        let mut marks = PositionMarks::new();
+        for (id, number) in resume {
+            if number.has_era() && resolved.never_had(*id)? {
+                return Err(Error::LostPosition);
+            }
+            let mark = mark_of_number(&resolved.catalog, resolved.stream_ms, id.group, *number)?;
+            marks.extend(mark.map(|mark| ((id.group, Cursor::after(*number)), mark)));
+        }
+        let checks = stream::iter(marks.clone()).map(|((group, _), mark)| async move {
+            // A shard that is out of reach must not hold up the others. Its first read tells the same.
+            if !self.has_live_quorum(group) {
+                return Ok(());
+            }
+            self.ensure_kept(resolved.table, ShardKey { stream_ms: resolved.stream_ms, group }, Some(mark))
+                .await
+        });
+        checks.buffer_unordered(LOOKUPS_MAX).try_collect::<()>().await?;
+        Ok(marks)
     }
 
     /// The shards that a subscription reads after one that has ended, with its last cursor there; `None` while this node's
@@ -103,6 +149,7 @@ impl Node {
         &self,
         arn: &StreamArn,
         positions: &Positions,
+        marks: &PositionMarks,
         ended: ShardId,
         cursor: Option<Cursor>,
     ) -> Result<Option<Vec<NextShard>>, Error> {
@@ -122,7 +169,7 @@ impl Node {
         let mut positions = positions.clone();
         let end = span.and_then(|span| span.end()).unwrap_or_default();
         positions.extend(cursor.map(|cursor| (ended, cursor.max(end))));
-        self.enter_shards(&resolved.catalog, &tree, arn, &positions, Some(ended)).await.map(Some)
+        self.enter_shards(&resolved.catalog, &tree, arn, &positions, marks, Some(ended)).await.map(Some)
     }
 
     /// Checks that an iterator which is at the end of a shard has missed nothing in the children of its partition. Errors:
@@ -145,7 +192,9 @@ impl Node {
         let (tree, positions) =
             (resolved.catalog.shard_subtree(stream, ended.group), [(ended, cursor)].into());
         tree.check_ends(&positions)?;
-        self.enter_shards(&resolved.catalog, &tree, arn, &positions, Some(ended)).await.map(drop)
+        self.enter_shards(&resolved.catalog, &tree, arn, &positions, &PositionMarks::new(), Some(ended))
+            .await
+            .map(drop)
     }
 
     /// Where a start lies in the partition of a shard, which is the partition's newest.
@@ -169,13 +218,14 @@ impl Node {
         tree: &ShardTree<'_>,
         arn: &StreamArn,
         positions: &Positions,
+        marks: &PositionMarks,
         after: Option<ShardId>,
     ) -> Result<Vec<NextShard>, Error> {
         let spans = after.map_or_else(|| tree.roots(), |ended| tree.successors(ended));
         let shards = stream::iter(spans).map(|span| async move {
             let is_passed = tree.has_descendant(positions, span.id);
             let Some(cursor) = tree.resume(positions, &span)? else {
-                return Ok(NextShard { id: span.id, start: None, is_passed });
+                return Ok(NextShard { id: span.id, start: None, mark: None, is_passed });
             };
             // A replica that lags has not trimmed the part before the shard yet, and would skip the rest of it.
             let is_before = cursor < span.beginning();
@@ -186,14 +236,23 @@ impl Node {
                 self.send(span.id.group, RecordsRequest { consistent: is_before, ..request }).await?;
             }
             let cursor = cursor.max(span.beginning());
-            let number = number_before(catalog, arn, span.id, cursor);
-            Ok::<_, Error>(NextShard { id: span.id, start: Some((cursor, number)), is_passed })
+            let number = number_before(catalog, arn, span.id, cursor, marks);
+            let mark = marks.get(&(span.id.group, cursor)).copied();
+            Ok::<_, Error>(NextShard { id: span.id, start: Some((cursor, number)), mark, is_passed })
         });
         shards.buffered(LOOKUPS_MAX).try_collect().await
     }
 }
 
 impl StreamRef {
+    /// Whether a shard began after the stream did, but in a history that this catalog has lost.
+    fn never_had(&self, id: ShardId) -> Result<bool, Error> {
+        let is_foreign = self.catalog.partitions.get(&id.group).is_some_and(|it| it.table != self.table);
+        let is_unknown =
+            id.group.0 > self.catalog.last_group || self.catalog.shard_tree(self.stream()?).is_too_new(id);
+        Ok(id.created_ms > self.stream_ms && (is_foreign || is_unknown))
+    }
+
     /// The positions in those shards that this catalog may know. Errors: `Invalid` if one lies outside its shard.
     fn known(&self, resume: &BTreeMap<ShardId, SequenceNumber>) -> Result<Positions, Error> {
         let stream = self.stream()?;
@@ -202,7 +261,7 @@ impl StreamRef {
         for (id, number) in
             resume.iter().filter(|(id, _)| id.group.0 <= self.catalog.last_group && !tree.is_too_new(**id))
         {
-            check_generation(&self.catalog, self.stream_ms, id.group, *number)?;
+            mark_of_number(&self.catalog, self.stream_ms, id.group, *number)?;
             let closed = stream.shards.get(&id.group).and_then(|shard| shard.closed);
             if closed.is_some_and(|closed| number.index > closed) {
                 return Err(Error::Invalid(format!(
@@ -215,6 +274,13 @@ impl StreamRef {
     }
 }
 
-fn number_before(catalog: &Catalog, arn: &StreamArn, shard: ShardId, cursor: Cursor) -> SequenceNumber {
-    catalog.numbering(arn.stream_ms, shard.group).before(cursor)
+/// A cursor without a mark is a bound of a shard, whose era the catalog knows.
+fn number_before(
+    catalog: &Catalog,
+    arn: &StreamArn,
+    shard: ShardId,
+    cursor: Cursor,
+    marks: &PositionMarks,
+) -> SequenceNumber {
+    catalog.numbering(arn.stream_ms, shard.group).before(cursor, marks.get(&(shard.group, cursor)).copied())
 }

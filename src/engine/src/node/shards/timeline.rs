@@ -6,7 +6,7 @@
 use watertable_core::{
     catalog::{Catalog, ShardKey, ShardPosition, Table},
     model::id::{GroupId, TableId, Timeline},
-    stream::{SequenceNumber, StreamArn},
+    stream::{Mark, SequenceNumber, StreamArn},
 };
 
 use super::StreamRef;
@@ -63,23 +63,26 @@ impl ReadTimeline {
     }
 }
 
-/// Checks the generation of a sequence number in a partition that the catalog lists. Errors: `LostPosition` if the number is
-/// from before a fork and lies beyond it; `Invalid` if the partition never had this number.
-pub(crate) fn check_generation(
+/// The entry that a sequence number names in a partition; `None` if there is nothing to check. Errors: `LostPosition` if the
+/// number's form shows that it is from before a fork and lies beyond it; `Invalid` if the partition never had this number.
+pub(crate) fn mark_of_number(
     catalog: &Catalog,
     stream_ms: u64,
     group: GroupId,
     number: SequenceNumber,
-) -> Result<(), Error> {
-    let Some(partition) = catalog.partitions.get(&group) else { return Ok(()) };
-    let generation = catalog.numbering(stream_ms, group).generation_at(number.index);
-    let was_forked = catalog.tables.get(&partition.table).is_some_and(|table| !table.forks.is_empty());
-    if number.generation == generation {
-        Ok(())
-    } else if was_forked {
-        Err(Error::LostPosition)
-    } else {
-        Err(Error::Invalid(format!("Invalid SequenceNumber: {number} lies outside the shard")))
+) -> Result<Option<Mark>, Error> {
+    let Some(partition) = catalog.partitions.get(&group) else { return Ok(None) };
+    let table = catalog.tables.get(&partition.table);
+    let shard = table.and_then(|table| table.stream(stream_ms)?.shards.get(&group));
+    // Such a number is of an ancestor or of another stream. The reader begins with the shard, or is told of a gap.
+    if number.has_era() && shard.is_none_or(|shard| number.index < shard.opened) {
+        return Ok(None);
+    }
+    let was_forked = table.is_some_and(|table| !table.forks.is_empty());
+    match catalog.numbering(stream_ms, group).mark_of(number) {
+        Some(mark) => Ok(shard.map(|_| mark)),
+        None if was_forked => Err(Error::LostPosition),
+        None => Err(Error::Invalid(format!("Invalid SequenceNumber: {number} lies outside the shard"))),
     }
 }
 
