@@ -132,8 +132,8 @@ pub async fn play(shared: Shared, number: usize, actor: Actor) {
         }
         Role::Archivist(habits) => archivist::keep(cast, habits).await,
         Role::Curator { partitions } => archivist::curate(cast, partitions).await,
-        Role::Historian { partitions, survivor } => {
-            disaster::historian::watch(cast, partitions, survivor).await
+        Role::Historian { partitions, survivor, consumes } => {
+            disaster::historian::watch(cast, partitions, survivor, consumes).await
         }
         Role::Heir { partitions } => disaster::heir::inherit(cast, partitions).await,
         Role::Prober { pace_ms } => prober::probe(cast, pace_ms).await,

@@ -14,13 +14,13 @@ use watertable_core::{
         id::{GroupId, TableId, TransactionInfo},
     },
     partition::{Change, CommittedEntry, Control, Entry, entry::Body, item_key},
-    stream::{Cursor, EventName, Numbering, RecordBuilder, ShardId},
+    stream::{Cursor, EraId, EventName, Mark, Numbering, RecordBuilder, ShardId},
 };
 
 use crate::history::{Lifetime, Micros, NEVER, ShardStory};
 
 /// The committed logs of all partitions.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Oracle {
     logs: BTreeMap<GroupId, Log>,
 }
@@ -35,6 +35,7 @@ pub struct StreamSpec<'a> {
     pub numbering: &'a dyn Fn(GroupId) -> Numbering,
 }
 
+#[derive(Clone)]
 struct Log {
     table: TableId,
     /// The index of the newest entry.
@@ -49,10 +50,12 @@ struct Log {
     removals: Horizons,
     /// The term of each entry with changes, also outside of shards, by its index.
     changes: BTreeMap<u64, u64>,
+    /// The era of the newest entry.
+    era: EraId,
 }
 
 /// Each index up to which a horizon has moved, and when; rising.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Horizons(Vec<(u64, Micros)>);
 
 impl Horizons {
@@ -69,6 +72,7 @@ impl Horizons {
     }
 }
 
+#[derive(Clone)]
 struct Seal {
     /// The hashes of the children.
     ranges: Vec<HashRange>,
@@ -76,18 +80,21 @@ struct Seal {
     index: u64,
 }
 
+#[derive(Clone)]
 struct Shard {
     id: ShardId,
     parent: Option<ShardId>,
     stream_ms: u64,
     view_type: StreamViewType,
-    opened: u64,
-    closed: Option<u64>,
+    opened: Mark,
+    closed: Option<Mark>,
     changes: Vec<Committed>,
 }
 
+#[derive(Clone)]
 struct Committed {
     cursor: Cursor,
+    era: EraId,
     salt: Option<u64>,
     created_ms: u64,
     committed_ms: u64,
@@ -128,8 +135,9 @@ impl Oracle {
         let mut sealed = self.logs.values().filter_map(|log| Some((log, log.seal.as_ref()?)));
         let parent = sealed.find(|(log, seal)| log.table == table && seal.ranges.contains(&range));
         let first = parent.and_then(|(log, seal)| {
-            let last = log.shards.last().filter(|last| last.closed == Some(seal.index))?;
-            Some(last.child(group, seal.index + 1, seal.now_ms))
+            let last =
+                log.shards.last().filter(|last| last.closed.is_some_and(|it| it.index == seal.index))?;
+            Some(last.child(group, Mark { index: seal.index + 1, era: log.era }, seal.now_ms))
         });
         Log {
             table,
@@ -140,6 +148,7 @@ impl Oracle {
             trims: Horizons::default(),
             removals: Horizons::default(),
             changes: BTreeMap::new(),
+            era: parent.map(|(log, _)| log.era).unwrap_or_default(),
         }
     }
 
@@ -201,10 +210,12 @@ impl Log {
 
     fn add_changes(&mut self, entry: &Entry, at: Micros) {
         let index = self.last_index;
+        let era = self.era;
         let (Some(shard), Body::Changes(changes)) = (self.open_shard(), &entry.body) else { return };
         for (ordinal, change) in (0..).zip(changes.clone()) {
             shard.changes.push(Committed {
                 cursor: Cursor { index, ordinal },
+                era,
                 salt: changes.salt(),
                 created_ms: entry.now_ms,
                 committed_ms: entry.side_effects.time_of_change(ordinal, entry.now_ms),
@@ -217,7 +228,9 @@ impl Log {
 
     fn control(&mut self, commit: CommittedEntry<'_>, control: &Control, now_ms: u64, now: Micros) {
         let CommittedEntry { group, range, index, .. } = commit;
+        let mark = Mark { index, era: self.era };
         match *control {
+            Control::Era(era) => self.era = era,
             Control::OpenShard { stream_ms, view_type }
                 if self.open_shard().is_none() && stream_ms > self.newest_stream_ms =>
             {
@@ -227,26 +240,26 @@ impl Log {
                     parent: None,
                     stream_ms,
                     view_type,
-                    opened: index,
+                    opened: mark,
                     closed: None,
                     changes: Vec::new(),
                 });
             }
             Control::CloseShard { stream_ms } => {
                 if let Some(shard) = self.open_shard().filter(|shard| shard.stream_ms == stream_ms) {
-                    shard.closed = Some(index);
+                    shard.closed = Some(mark);
                 }
             }
             Control::Rollover => {
                 if let Some(shard) = self.open_shard() {
-                    shard.closed = Some(index);
-                    let child = shard.child(group, index, now_ms);
+                    shard.closed = Some(mark);
+                    let child = shard.child(group, mark, now_ms);
                     self.shards.push(child);
                 }
             }
             Control::Split { ref cuts } => {
                 if let Some(shard) = self.open_shard() {
-                    shard.closed = Some(index);
+                    shard.closed = Some(mark);
                 }
                 let ranges = range.cut(cuts).expect("the cuts lie in the partition");
                 self.seal = Some(Seal { ranges, now_ms, index });
@@ -263,7 +276,7 @@ impl Log {
 
 impl Shard {
     /// The shard that continues this one in a partition.
-    fn child(&self, group: GroupId, opened: u64, now_ms: u64) -> Self {
+    fn child(&self, group: GroupId, opened: Mark, now_ms: u64) -> Self {
         Self {
             id: ShardId { created_ms: now_ms.max(self.id.created_ms + 1), group },
             parent: Some(self.id),
@@ -282,7 +295,7 @@ impl Shard {
             key_schema: stream.key_schema.clone(),
         };
         let number =
-            |index, ordinal| SequenceNumber::new(builder.numbering.number(index, ordinal).to_string());
+            |mark, ordinal| SequenceNumber::new(builder.numbering.number_at(mark, ordinal).to_string());
         ShardStory {
             id: self.id.to_string(),
             parent: self.parent.map(|parent| parent.to_string()),
@@ -308,6 +321,7 @@ impl Committed {
                 change.new_image(),
             )
             .expect("a committed change decodes");
+        let number = builder.numbering.number_at(Mark { index: cursor.index, era: self.era }, cursor.ordinal);
         let item = |encoded: &[u8]| decode_item(encoded).expect("a committed item decodes");
         client::Record {
             event_id: format!("{:032x}", builder.event_id(*cursor, self.salt)),
@@ -316,7 +330,7 @@ impl Committed {
                 EventName::Modify => client::EventName::Modify,
                 EventName::Remove => client::EventName::Remove,
             },
-            sequence_number: SequenceNumber::new(record.sequence_number.to_string()),
+            sequence_number: SequenceNumber::new(number.to_string()),
             created_ms: *created_ms,
             keys: item(&record.keys),
             new_image: record.new_image.as_deref().map(item),

@@ -213,12 +213,15 @@ pub enum Role {
         /// The number of the table's partitions.
         partitions: u32,
     },
-    /// Writes to a table of its own and reads its stream, while the cluster loses its majority and is recovered.
+    /// Writes to a table of its own and reads its stream, while the cluster loses acknowledged changes.
     Historian {
         /// The number of the table's partitions.
         partitions: u32,
         /// The node that survives.
         survivor: usize,
+        /// Whether it also saves the positions of a consumer.
+        #[serde(default)]
+        consumes: bool,
     },
     /// Writes to a table of its own, whose consumer reads nothing. Restores the table with that consumer, and reads the copy.
     Heir {

@@ -114,6 +114,8 @@ struct Run {
     shared: Shared,
     observer: Observer,
     oracle: Arc<Mutex<Oracle>>,
+    /// The oracle as it was when the disks' snapshots were taken.
+    oracle_of_snapshots: Oracle,
     trace: Trace,
     timeline: Timeline,
     marks: Marks,
@@ -144,6 +146,7 @@ impl Run {
             shared,
             observer: observer_of(plan),
             oracle,
+            oracle_of_snapshots: Oracle::default(),
             trace: trace.clone(),
             timeline: Timeline::default(),
             marks: Marks::default(),
@@ -381,6 +384,10 @@ impl Run {
         }
         let lives: Vec<u64> = self.world.machines.iter().map(|machine| machine.life()).collect();
         self.world.begin(&fault.kind, fault.for_ms);
+        if matches!(fault.kind, FaultKind::DisksGoBack { .. }) {
+            self.oracle_of_snapshots = lock(&self.oracle).clone();
+            self.shared.history(|history| history.chronicle.kept_until = now);
+        }
         let has_crashed = |node: &usize| self.world.machines[*node].life() > lives[*node];
         let crashed: Vec<usize> = (0..lives.len()).filter(has_crashed).collect();
         self.timeline.note_fault(now / 1_000, begun, &crashed, self.observer.last());
@@ -397,6 +404,10 @@ impl Run {
             // The survivor begins a new cluster, whose logs give the lost indexes to other entries.
             self.observer = observer_of(&self.plan);
             *lock(&self.oracle) = Oracle::default();
+        }
+        if matches!(kind, FaultKind::DisksGoBack { .. }) {
+            self.observer = observer_of(&self.plan);
+            *lock(&self.oracle) = std::mem::take(&mut self.oracle_of_snapshots);
         }
     }
 

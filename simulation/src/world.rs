@@ -27,7 +27,7 @@ use self::{
     coup::Coup,
     damage::Damage,
     health::{Health, Majorities, Place},
-    machine::{Machine, Order, Stall},
+    machine::{DiskImage, Machine, Order, Stall},
     shuffle::Shuffle,
     store::FaultyStore,
     storm::{Relay, Squall, Storm},
@@ -75,6 +75,8 @@ pub struct World {
     relays: Vec<Relay>,
     coups: Vec<Coup>,
     shuffles: Vec<Shuffle>,
+    /// The snapshot of each machine's disk, until they are put back.
+    images: Vec<DiskImage>,
     pub health: Health,
     pub damage: Damage,
     /// Isolated leaders: the number of the group in the fault, the machine, and the client host that does not reach it
@@ -141,6 +143,7 @@ impl World {
             relays: Vec::new(),
             coups: Vec::new(),
             shuffles: Vec::new(),
+            images: Vec::new(),
             health: Health::default(),
             damage: Damage::default(),
             isolated: Vec::new(),
@@ -220,6 +223,7 @@ impl World {
             | FaultKind::PowerLoss { .. }
             | FaultKind::PowerLossAtSync { .. }
             | FaultKind::PowerLossOfAll { .. }
+            | FaultKind::DisksGoBack { .. }
             | FaultKind::KillLeader { .. }
             | FaultKind::SyncFails { .. }
             | FaultKind::Clock { .. }
@@ -420,6 +424,7 @@ impl World {
             FaultKind::MajorityLost { survivor } => {
                 self.between(&BTreeSet::from([*survivor]), |sim, one, other| sim.partition(one, other));
             }
+            FaultKind::DisksGoBack { is_stopped } => self.take_snapshots(*is_stopped),
             FaultKind::Join => self.add_machine(),
             FaultKind::Store(fault) => self.store.begin(*fault),
             FaultKind::LostObjects { percent, seed } => self.store.lose(*percent, *seed),
@@ -495,6 +500,27 @@ impl World {
         }
         self.machines[survivor].recover_at_next_start();
         self.crash(survivor, Crash::Everything, self.sim.elapsed() + RESTART);
+    }
+
+    fn take_snapshots(&mut self, is_stopped: bool) {
+        if is_stopped {
+            self.restart_all();
+        }
+        self.images = self.machines.iter().map(|machine| machine.image()).collect();
+    }
+
+    fn restore_snapshots(&mut self) {
+        self.restart_all();
+        for (machine, image) in self.machines.iter().zip(std::mem::take(&mut self.images)) {
+            machine.restore(&image);
+        }
+    }
+
+    /// Kills all nodes. They start again a moment later.
+    fn restart_all(&mut self) {
+        for number in 0..self.machines.len() {
+            self.crash(number, Crash::Everything, self.sim.elapsed() + RESTART);
+        }
     }
 
     /// Whether each group that this node knows has a leader and at least three voters.
@@ -584,6 +610,7 @@ impl World {
                 self.machines[*node].items.set_fault(None);
             }
             FaultKind::MajorityLost { survivor } => self.lose_all_but(*survivor),
+            FaultKind::DisksGoBack { .. } => self.restore_snapshots(),
             FaultKind::Store(fault) => self.store.end(*fault),
             FaultKind::Moves { seed } | FaultKind::Splits { seed } => {
                 self.shuffles.retain(|shuffle| !shuffle.is_of(*seed))

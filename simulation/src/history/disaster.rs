@@ -2,6 +2,8 @@
 
 use watertable_client::SequenceNumber;
 
+use super::Micros;
+
 /// A record, as a reader got it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
@@ -26,6 +28,8 @@ pub enum Way {
     SequenceNumber,
     /// With a subscription after that number.
     Subscription,
+    /// With a consumer at the position that came with its last batch.
+    Consumer,
 }
 
 /// What a reader got when it continued.
@@ -42,6 +46,8 @@ pub enum Resumed {
 pub struct Bookmark {
     /// The last record before the position.
     pub last: Sighting,
+    /// When the reader got the position.
+    pub saved: Micros,
     pub way: Way,
     pub resumed: Resumed,
 }
@@ -56,6 +62,8 @@ pub struct Chronicle {
     /// All records of the stream at the end, those of each shard in order.
     pub survivors: Vec<Sighting>,
     pub bookmarks: Vec<Bookmark>,
+    /// All that was committed before this moment has survived for certain; 0: there is no such moment.
+    pub kept_until: Micros,
 }
 
 /// A restore of a table whose consumer had read nothing.

@@ -1,9 +1,10 @@
-//! Ids and positions belong to one history, also if a recovery has lost acknowledged changes.
+//! Ids and positions belong to one history, also if a recovery or restored disks have lost acknowledged changes.
 //!
 //! - An event id, a sequence number and a batch name never stand for two different things.
 //! - A reader whose last record was lost gets an error. Otherwise it would skip the changes that took the lost places.
-//! - A reader whose last record has survived goes on with the next record. Only an iterator may be refused then, because it
-//!   may have passed lost entries that had no records.
+//! - A reader whose last record has survived goes on with the next record. Only an iterator or a consumer's position may be
+//!   refused then, because it may have passed lost entries that had no records, or are in another shard.
+//! - No position from before the disks' snapshots is refused, whatever restarts and failovers follow.
 //! - The survivor of a recovery cannot know whether the others have committed the one entry that it led, but could not commit, or
 //!   another entry at that index. So that entry's records get new numbers, and their old numbers must be refused.
 //! - The function gets every record that the stream has in the end.
@@ -34,6 +35,7 @@ pub fn check(history: &History, marks: &mut Marks) -> Result<(), Violation> {
         names_are_unique(chronicle)?;
         renumbers_one_entry_at_most(chronicle)?;
         chronicle.bookmarks.iter().try_for_each(|bookmark| resumes_truly(&chronicle.survivors, bookmark))?;
+        keeps_old_positions(chronicle)?;
         function_has_all(chronicle)
     })
 }
@@ -91,7 +93,10 @@ fn renumbers_one_entry_at_most(chronicle: &Chronicle) -> Result<(), String> {
     Ok(())
 }
 
-fn resumes_truly(survivors: &[Sighting], Bookmark { last, way, resumed }: &Bookmark) -> Result<(), String> {
+fn resumes_truly(
+    survivors: &[Sighting],
+    Bookmark { last, way, resumed, .. }: &Bookmark,
+) -> Result<(), String> {
     let mut rest = survivors
         .iter()
         .filter(|record| record.shard == last.shard)
@@ -99,7 +104,7 @@ fn resumes_truly(survivors: &[Sighting], Bookmark { last, way, resumed }: &Bookm
     let has_survived = rest.next().is_some_and(|record| record.sequence_number == last.sequence_number);
     let next = rest.next().map(|record| record.event_id.clone());
     let is_right = match resumed {
-        Resumed::Refused => !has_survived || *way == Way::Iterator,
+        Resumed::Refused => !has_survived || matches!(way, Way::Iterator | Way::Consumer),
         Resumed::Continued(first) => has_survived && *first == next,
     };
     if is_right {
@@ -111,6 +116,17 @@ fn resumes_truly(survivors: &[Sighting], Bookmark { last, way, resumed }: &Bookm
         "record {} {fate}, but a reader that went on after it by {way:?} got {resumed:?}",
         last.sequence_number
     ))
+}
+
+fn keeps_old_positions(chronicle: &Chronicle) -> Result<(), String> {
+    let is_wrong = |it: &&Bookmark| it.saved < chronicle.kept_until && it.resumed == Resumed::Refused;
+    match chronicle.bookmarks.iter().find(is_wrong) {
+        Some(Bookmark { last, way, .. }) => Err(format!(
+            "the position after record {} is older than the snapshots, but was refused by {way:?}",
+            last.sequence_number
+        )),
+        None => Ok(()),
+    }
 }
 
 fn function_has_all(chronicle: &Chronicle) -> Result<(), String> {
@@ -139,14 +155,14 @@ mod tests {
                 ("b".to_owned(), vec![sighting(3)]),
             ],
             survivors: vec![sighting(1), sighting(3)],
-            bookmarks: Vec::new(),
+            ..Chronicle::default()
         };
         change(&mut chronicle);
         History { chronicle, ..History::default() }
     }
 
     fn resuming(last: u64, way: Way, resumed: Resumed) -> History {
-        run(|chronicle| chronicle.bookmarks.push(Bookmark { last: sighting(last), way, resumed }))
+        run(|chronicle| chronicle.bookmarks.push(Bookmark { last: sighting(last), saved: 5, way, resumed }))
     }
 
     #[test]
@@ -176,6 +192,17 @@ mod tests {
     }
 
     #[test]
+    fn no_position_from_before_the_snapshots_is_refused() {
+        let refused = |kept_until| {
+            let mut history = resuming(1, Way::Consumer, Resumed::Refused);
+            history.chronicle.kept_until = kept_until;
+            history
+        };
+        passes(check, NAME, &refused(5));
+        fails(check, NAME, &refused(6), "older than the snapshots");
+    }
+
+    #[test]
     fn only_one_entry_gets_new_numbers_and_its_old_numbers_are_refused() {
         let numbering = Numbering::new(GroupId(1), 0);
         let before = |write: u64| {
@@ -185,7 +212,12 @@ mod tests {
         let renumbered = |resumed| {
             run(|chronicle| {
                 chronicle.sightings = vec![before(1)];
-                chronicle.bookmarks.push(Bookmark { last: before(1), way: Way::SequenceNumber, resumed });
+                chronicle.bookmarks.push(Bookmark {
+                    last: before(1),
+                    saved: 5,
+                    way: Way::SequenceNumber,
+                    resumed,
+                });
             })
         };
         passes(check, NAME, &renumbered(Resumed::Refused));

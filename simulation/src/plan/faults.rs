@@ -105,6 +105,9 @@ pub enum FaultKind {
     /// The node and the other nodes do not reach each other. When the fault ends, the others are lost for good, and the node is
     /// recovered as a cluster of its own.
     MajorityLost { survivor: usize },
+    /// Takes a snapshot of every disk. When the fault ends, all nodes are killed, and start again on those snapshots.
+    /// `is_stopped`: the nodes are also killed for the snapshots, so both histories begin with the same start.
+    DisksGoBack { is_stopped: bool },
     /// A new node joins, and the planner fills it.
     Join,
     /// While it lasts, replicas are moved at random: also back to where they were, and before the last move is done.
@@ -235,6 +238,7 @@ impl FaultKind {
             Self::AtTrim(_) => "at_trim",
             Self::Replace { .. } => "replace",
             Self::MajorityLost { .. } => "majority_lost",
+            Self::DisksGoBack { .. } => "disks_go_back",
             Self::Join => "join",
             Self::Moves { .. } => "moves",
             Self::Splits { .. } => "splits",

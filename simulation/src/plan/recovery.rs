@@ -11,7 +11,11 @@ const AFTERMATH_MS: u64 = 8_000;
 impl Plan {
     /// Even and odd seeds take turns, in pairs, because half of all seeds have encryption.
     pub(super) fn recovery(seed: u64) -> Self {
-        let plan = if seed % 4 < 2 { Self::of_lost_majority(seed) } else { Self::of_restored_reader(seed) };
+        let plan = match seed / 2 % 3 {
+            0 => Self::of_lost_majority(seed),
+            1 => Self::of_restored_reader(seed),
+            _ => Self::of_restored_disks(seed),
+        };
         Self { scenario: Scenario::Recovery, tables: Vec::new(), ..plan }
     }
 
@@ -26,8 +30,29 @@ impl Plan {
             let kind = FaultKind::PowerLoss { node: survivor, seed: random.next() };
             faults.push(Fault { at_ms: at_ms + for_ms + random.between(1, 3_000), for_ms: 200, kind });
         }
-        let roles = vec![Role::Historian { partitions: random.between(1, 2) as u32, survivor }];
+        let roles =
+            vec![Role::Historian { partitions: random.between(1, 2) as u32, survivor, consumes: false }];
         Self { faults, ..Self::coarse(seed, 3, at_ms + for_ms + AFTERMATH_MS, roles, &mut random) }
+    }
+
+    fn of_restored_disks(seed: u64) -> Self {
+        let mut random = Random::new(seed, "of restored disks");
+        let at_ms = OPENING_MS + random.below(1_500);
+        let is_stopped = random.percent(50);
+        // Nodes that were stopped need an election before there is anything to lose.
+        let for_ms = if is_stopped { 5_000 } else { *random.pick(&[100, 1_500, 3_000]) };
+        let mut faults = vec![Fault { at_ms, for_ms, kind: FaultKind::DisksGoBack { is_stopped } }];
+        // A failover in either history begins another era, which must invalidate no position.
+        for (from_ms, span_ms) in [(at_ms, for_ms), (at_ms + for_ms, AFTERMATH_MS / 2)] {
+            if random.percent(40) {
+                let kind = FaultKind::KillLeader { group: random.below(3), power: None };
+                faults.push(Fault { at_ms: from_ms + random.between(1, span_ms - 1), for_ms: 200, kind });
+            }
+        }
+        let nodes = *random.pick(&[1, 3, 3]);
+        let roles =
+            vec![Role::Historian { partitions: random.between(1, 2) as u32, survivor: 0, consumes: true }];
+        Self { faults, ..Self::coarse(seed, nodes, at_ms + for_ms + AFTERMATH_MS, roles, &mut random) }
     }
 
     fn of_restored_reader(seed: u64) -> Self {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::{FutureExt, future::select};
 use tokio::sync::{Notify, oneshot};
 use watertable_apis::server;
@@ -24,11 +25,11 @@ use watertable_engine::{
     node::{self, ArchiveKeys, ArchiveSettings, EraseWithin, Node, ScrubSettings, Settings},
     recovery::Recovery,
 };
-use watertable_log::{Crash, MemoryFiles, Writing};
+use watertable_log::{Crash, FilesImage, MemoryFiles, Writing};
 use watertable_objects::Store;
 use watertable_raft as raft;
 use watertable_runtime::{Environment, MasterKeys, Stores, Work, encryption_of};
-use watertable_storage::{CatalogStore, ItemsFault, SimulatedItems};
+use watertable_storage::{CatalogStore, ItemsFault, ItemsImage, SimulatedItems};
 use watertable_wire::rpc::Secret;
 
 use crate::{
@@ -195,6 +196,13 @@ pub struct Machine {
     settings: Settings,
     store: Arc<FaultyStore>,
     observer: Observer,
+}
+
+/// A snapshot of a machine's disk.
+pub struct DiskImage {
+    files: FilesImage,
+    items: ItemsImage,
+    catalog: Vec<(Bytes, Bytes)>,
 }
 
 /// The name of a machine. Machines are numbered from 0.
@@ -481,6 +489,25 @@ impl Machine {
         *lock(&self.stopped) = None;
         lock(&self.to_hand_over).clear();
         lock(&self.orders).clear();
+    }
+
+    /// Takes a snapshot of its disk, while its node may run.
+    pub fn image(&self) -> DiskImage {
+        let catalog = self.catalog.scan(b"").expect("memory can be read");
+        DiskImage { files: self.files.image(), items: self.items.image(), catalog }
+    }
+
+    /// Puts a snapshot back while the machine is down. Its node forgets its votes since then.
+    pub fn restore(&self, image: &DiskImage) {
+        assert!(self.node().is_none(), "{} is running", self.name);
+        self.files.restore(&image.files);
+        self.items.restore(&image.items);
+        let present = self.catalog.scan(b"").expect("memory can be read");
+        let removed = present.into_iter().map(|(key, _)| (key, None));
+        let restored = image.catalog.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+        self.catalog.apply(removed.chain(restored).collect()).expect("memory can be written");
+        self.catalog.flush().expect("memory can be flushed");
+        lock(&self.saved_terms).clear();
     }
 
     /// The second half of a crash, when nothing runs any more: the stores lose what was only in memory.

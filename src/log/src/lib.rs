@@ -100,7 +100,7 @@ pub use erase::Erasure;
 pub use error::Error;
 pub use files::{File, Files, StdFiles};
 pub use handle::{Clock, Done, Log, Observer, Options, Progress, Work, WriteBatch, Writing};
-pub use memory::{Crash, MemoryFiles};
+pub use memory::{Crash, FilesImage, MemoryFiles};
 pub use repair::{Inspection, Patches, Unreadable};
 pub use segment::Lane;
 

@@ -113,6 +113,9 @@ impl Drop for Inode {
     }
 }
 
+/// The files of a disk at one moment, as a snapshot of a volume has them.
+pub struct FilesImage(BTreeMap<PathBuf, Contents>);
+
 /// Pages that are not zeros, and a length.
 #[derive(Clone, Default)]
 struct Contents {
@@ -237,6 +240,25 @@ impl MemoryFiles {
         disk.misreads = None;
         disk.crashed = false;
         disk.life += 1;
+    }
+
+    /// All that was written so far.
+    pub fn image(&self) -> FilesImage {
+        let disk = lock(&self.disk);
+        FilesImage(disk.names.iter().map(|(path, inode)| (path.clone(), lock(inode).live.clone())).collect())
+    }
+
+    /// Crashes the machine, and replaces all files by those of an image.
+    pub fn restore(&self, FilesImage(files): &FilesImage) {
+        self.crash(Crash::Everything);
+        let inode = |contents: &Contents| {
+            self.used.fetch_add(contents.bytes(), Ordering::Relaxed);
+            let (live, durable) = (contents.clone(), contents.clone());
+            Arc::new(Mutex::new(Inode { live, durable, dirty: BTreeSet::new(), used: self.used.clone() }))
+        };
+        let mut disk = lock(&self.disk);
+        disk.names = files.iter().map(|(path, contents)| (path.clone(), inode(contents))).collect();
+        disk.durable = disk.names.clone();
     }
 
     /// Flips a bit of a file, durably, as a decaying disk does.

@@ -104,4 +104,4 @@ pub use memory::MemoryItems;
 pub use open::{Opened, keep_condemned, open};
 pub use repair::{FileId, ItemPage, Repair, Salvaged, VerifiedFile};
 pub use scratch::SpillingScratch;
-pub use simulated::{ItemsFault, SimulatedItems};
+pub use simulated::{ItemsFault, ItemsImage, SimulatedItems};

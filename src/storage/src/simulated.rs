@@ -38,6 +38,9 @@ pub struct SimulatedItems {
     store: Mutex<Arc<Store>>,
 }
 
+/// What had reached the disk of a simulated store at one moment.
+pub struct ItemsImage(SimulatedDisk);
+
 /// The engine in use, and its successor during a salvage. Clones share them.
 #[derive(Clone)]
 struct Engines {
@@ -136,6 +139,17 @@ impl SimulatedItems {
         self.engine().tables.disk().write(&keys::item(key), value.as_ref());
     }
 
+    /// What has reached the disk so far.
+    pub fn image(&self) -> ItemsImage {
+        ItemsImage(self.engine().tables.disk().clone())
+    }
+
+    /// Replaces the disk's contents by an image, and opens the store again.
+    pub fn restore(&self, ItemsImage(image): &ItemsImage) {
+        *self.engine().tables.disk() = image.clone();
+        self.crash();
+    }
+
     /// Forgets all commits that no round has stored, and opens the store again.
     pub fn crash(&self) {
         let tables = self.engine().tables.clone();
@@ -188,7 +202,7 @@ struct SimulatedTables {
     fault: Arc<Mutex<Option<ItemsFault>>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct SimulatedDisk {
     /// Shared with the open views: a round copies it if there are any.
     contents: Arc<BTreeMap<Bytes, Bytes>>,

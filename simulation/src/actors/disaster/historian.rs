@@ -1,13 +1,20 @@
-//! Reads a stream by iterators and by a function, while the cluster loses acknowledged changes in a recovery. Afterwards it tries
-//! the positions that it has saved.
+//! Reads a stream by iterators, by a consumer and by a function, while the cluster loses acknowledged changes. Afterwards it
+//! tries the positions that it has saved.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, pin::pin};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    pin::pin,
+};
 
 use axum::{Router, body::Bytes, extract::State, http::HeaderMap, routing::post};
 use futures::future::{join_all, select};
 use serde_json::Value;
 use turmoil::net::TcpListener;
-use watertable_client::{Client, Delivery, Error, NewTrigger, SequenceNumber, Start, StartingPosition};
+use watertable_client::{
+    Client, Consumed, ConsumerStart, Delivery, Error, NewTrigger, OpenConsumer, SequenceNumber, Start,
+    StartingPosition,
+};
 
 use super::{AGAIN, all_records, create, exists, settle, sighting, table, until, write};
 use crate::{
@@ -15,9 +22,9 @@ use crate::{
         Cast,
         function::{PORT, Socket},
         iterators::{Iterators, is_trimmed},
-        stage::{Shared, Stage},
+        stage::{Shared, Stage, now},
     },
-    history::{Bookmark, Resumed, Sighting, Way},
+    history::{Bookmark, Micros, Resumed, Sighting, Way},
     plan::CLIENT_HOSTS,
     world::client_host,
 };
@@ -25,20 +32,29 @@ use crate::{
 /// How many positions on each side of a fork are tried.
 const POSITIONS_PER_SIDE: usize = 2;
 
-/// The last record of a page, and the iterator that came with the page.
-type Saved = (Sighting, String);
+/// How many records a consumer may get before it acknowledges them.
+const CREDIT: u32 = 100;
+
+/// A position after a page or a batch.
+#[derive(Debug)]
+struct Saved {
+    last: Sighting,
+    /// The iterator that came with the page, or the position that came with the batch.
+    token: String,
+    at: Micros,
+}
 
 /// Runs a historian.
-pub async fn watch(cast: Cast, partitions: u32, survivor: usize) {
+pub async fn watch(cast: Cast, partitions: u32, survivor: usize, consumes: bool) {
     let port = PORT + cast.number as u16;
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await.expect("nobody else has the port");
     let router = Router::new().route("/", post(called)).with_state(cast.shared.clone());
     let served = axum::serve(Socket(listener), router).into_future();
     let target = format!("http://{}:{port}/", client_host(cast.number as usize % CLIENT_HOSTS));
-    select(pin!(live(&cast, partitions, survivor, target)), pin!(served)).await;
+    select(pin!(live(&cast, partitions, survivor, consumes, target)), pin!(served)).await;
 }
 
-async fn live(cast: &Cast, partitions: u32, survivor: usize, target: String) -> Option<()> {
+async fn live(cast: &Cast, partitions: u32, survivor: usize, consumes: bool, target: String) -> Option<()> {
     let shared = &cast.shared;
     let client = shared.client(cast.seed);
     let arn = create(shared, &client, partitions).await?;
@@ -52,19 +68,24 @@ async fn live(cast: &Cast, partitions: u32, survivor: usize, target: String) -> 
         until(shared, "list the shards", async || client.describe_stream(&arn).await.ok()).await?.shards;
 
     let reading = join_all(shards.iter().map(|shard| read(shared, cast.seed, &arn, &shard.id)));
-    let (saved, ()) = tokio::join!(reading, write(shared, cast.seed));
+    let consuming = async || if consumes { consume(shared, &client).await } else { BTreeMap::new() };
+    let (paged, consumed, ()) = tokio::join!(reading, consuming(), write(shared, cast.seed));
     settle(shared).await;
 
     let survivors = until(shared, "read the stream", async || all_records(&client, &arn).await.ok()).await?;
     let mut iterators = Iterators::new(shared, cast.seed).of_node(survivor, cast.seed);
-    for position in saved.iter().flat_map(|of_shard| near_fork(of_shard, &survivors)) {
-        for way in [Way::Iterator, Way::SequenceNumber, Way::Subscription] {
+    let paged =
+        paged.iter().map(|saved| (saved, &[Way::Iterator, Way::SequenceNumber, Way::Subscription][..]));
+    let consumed = consumed.values().map(|saved| (saved, &[Way::Consumer][..]));
+    for (saved, ways) in paged.chain(consumed) {
+        let positions = near_fork(saved, &survivors).into_iter();
+        for (position, way) in positions.flat_map(|position| ways.iter().map(move |way| (position, *way))) {
             let attempt = async || match first_after(&client, &mut iterators, &arn, position, way).await {
                 Ok(first) => Some(Resumed::Continued(first)),
                 Err(error) => is_trimmed(&error).then_some(Resumed::Refused),
             };
             let resumed = until(shared, &format!("go on by {way:?} after {position:?}"), attempt).await?;
-            let bookmark = Bookmark { last: position.0.clone(), way, resumed };
+            let bookmark = Bookmark { last: position.last.clone(), saved: position.at, way, resumed };
             shared.history(|history| history.chronicle.bookmarks.push(bookmark));
         }
     }
@@ -89,7 +110,8 @@ async fn read(shared: &Shared, seed: u64, arn: &str, shard: &str) -> Vec<Saved> 
             Ok(page) => {
                 let records: Vec<Sighting> =
                     page.records.iter().map(|record| sighting(shard, record)).collect();
-                saved.extend(records.last().cloned().zip(page.next.clone()));
+                let position = records.last().cloned().zip(page.next.clone());
+                saved.extend(position.map(|(last, token)| Saved { last, token, at: now() }));
                 shared.history(|history| history.chronicle.sightings.extend(records));
                 next = page.next;
             }
@@ -100,9 +122,48 @@ async fn read(shared: &Shared, seed: u64, arn: &str, shard: &str) -> Vec<Saved> 
     saved
 }
 
+fn membership(name: &str, start: ConsumerStart, position: Option<String>) -> OpenConsumer {
+    OpenConsumer {
+        table_name: table().to_string(),
+        name: name.to_owned(),
+        start: start.into(),
+        position,
+        positions: true,
+        credit: CREDIT,
+        ..OpenConsumer::default()
+    }
+}
+
+/// Reads the table as a consumer until the faults are over. Returns the position after each batch, by the batch's shard.
+async fn consume(shared: &Shared, client: &Client) -> BTreeMap<String, Vec<Saved>> {
+    let mut saved: BTreeMap<String, Vec<Saved>> = BTreeMap::new();
+    let mut take_part = async || {
+        let mut member = client.consume(membership("keeper", ConsumerStart::TrimHorizon, None)).await?;
+        while let Some(event) = member.next().await? {
+            let Consumed::Batch(batch) = event else { continue };
+            if let Some((last, token)) = batch.records.last().zip(batch.position.clone()) {
+                let position = Saved { last: sighting(&batch.shard_id, last), token, at: now() };
+                saved.entry(batch.shard_id.clone()).or_default().push(position);
+            }
+            member.acknowledge(&batch).await;
+        }
+        Ok::<_, Error>(())
+    };
+    let keep_going = async {
+        loop {
+            let ended = take_part().await;
+            tracing::debug!(?ended, "the historian joins its consumer again");
+            tokio::time::sleep(AGAIN).await;
+        }
+    };
+    select(pin!(shared.reached(Stage::Ending)), pin!(keep_going)).await;
+    saved
+}
+
 /// The last positions whose records have survived, the first that were lost, and the very last that was lost.
 fn near_fork<'a>(saved: &'a [Saved], survivors: &[Sighting]) -> Vec<&'a Saved> {
-    let is_lost = |(last, _): &&Saved| !survivors.iter().any(|record| record.event_id == last.event_id);
+    let is_lost =
+        |Saved { last, .. }: &&Saved| !survivors.iter().any(|record| record.event_id == last.event_id);
     let fork = saved.iter().position(|position| is_lost(&position)).unwrap_or(saved.len() / 2);
     let around = &saved[fork.saturating_sub(POSITIONS_PER_SIDE)..saved.len().min(fork + POSITIONS_PER_SIDE)];
     around.iter().chain(saved.iter().rfind(is_lost)).collect()
@@ -113,12 +174,13 @@ async fn first_after(
     client: &Client,
     iterators: &mut Iterators,
     arn: &str,
-    (last, saved_iterator): &Saved,
+    Saved { last, token, .. }: &Saved,
     way: Way,
 ) -> Result<Option<String>, Error> {
     let number = last.sequence_number.clone();
     let iterator = match way {
-        Way::Iterator => saved_iterator.clone(),
+        Way::Iterator => token.clone(),
+        Way::Consumer => return first_consumed(client, &last.shard, token).await,
         Way::SequenceNumber => iterators.iterator(arn, &last.shard, &Start::After(number)).await?,
         Way::Subscription => return first_pushed(client, arn, &last.shard, number).await,
     };
@@ -139,6 +201,22 @@ async fn first_pushed(
             Delivery::Records(of, records) if *of == *shard => return Ok(Some(records[0].event_id.clone())),
             Delivery::Idle(of) | Delivery::ShardEnd(of) if *of == *shard => break,
             Delivery::Records(..) | Delivery::Idle(_) | Delivery::ShardEnd(_) => {}
+        }
+    }
+    Ok(None)
+}
+
+async fn first_consumed(client: &Client, shard: &str, position: &str) -> Result<Option<String>, Error> {
+    let open = membership("visitor", ConsumerStart::Position, Some(position.to_owned()));
+    let mut member = client.consume(open).await?;
+    while let Some(event) = member.next().await? {
+        match event {
+            Consumed::Batch(batch) if batch.shard_id == shard => {
+                member.close().await;
+                return Ok(batch.records.first().map(|record| record.event_id.clone()));
+            }
+            Consumed::Batch(batch) => member.acknowledge(&batch).await,
+            Consumed::Opened { .. } | Consumed::Assigned(_) | Consumed::Revoked(_) => {}
         }
     }
     Ok(None)
