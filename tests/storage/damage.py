@@ -118,8 +118,9 @@ def fill(nodes, table, count=300):
     written = random_items(count)
     create_brief(nodes[0], table)
     put_all(nodes[0], table, written)
-    wait_for_copies(nodes, table, written)
+    # This comes first: each trim adds an entry after the last write, and such entries are not cut.
     wait_for_cuts(nodes[0], table)
+    wait_for_copies(nodes, table, written)
     return written
 
 

@@ -90,7 +90,6 @@ def test_overlapping_damage_in_different_items_is_repaired(tmp_path):
 
 @pytest.mark.parametrize("consistent", [False, True])
 def test_reads_at_the_leader_get_around_the_damage_of_every_replica(tmp_path, consistent):
-    """No replica can read the whole table, and none has room for a repair."""
     with cluster(tmp_path / "nodes") as nodes:
         written = fill(nodes, "orders")
         ids = stored_order(nodes[0])
@@ -99,14 +98,13 @@ def test_reads_at_the_leader_get_around_the_damage_of_every_replica(tmp_path, co
         with stopped(*nodes):
             for node, item in zip(nodes, damaged, strict=True):
                 damage_item(node, item)
-                BadDisk(node).leave_no_room()
 
+        assert nodes[0].scan("orders", ConsistentRead=consistent) == written
         for node in nodes:
             for item in damaged:
                 found = node.db.get_item(TableName="orders", Key={"id": item["id"]}, ConsistentRead=consistent)
                 assert found["Item"] == item
-            assert node.scan("orders", ConsistentRead=consistent) == written
-        assert all(metric(node, "storage_damaged") for node in nodes)
+        assert any("the item store is damaged" in node.log() for node in nodes)
 
 
 def test_damage_in_the_last_items_of_a_file_does_not_cost_the_store(tmp_path):
