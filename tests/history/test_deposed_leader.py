@@ -5,6 +5,9 @@ The other replicas have committed other changes at the same places, and a reader
 
 import concurrent.futures
 
+import boto3
+import botocore.config
+import botocore.exceptions
 import pytest
 from harness.nodes import until
 from harness.recoveries import ClusterLoss, PartitionLoss
@@ -27,13 +30,19 @@ def make_leader_the_survivor(loss):
 def write_without_majority(loss, count):
     """Kills the followers, and has the leader log writes. The leader commits none of them."""
 
+    # The writes must arrive while the leader's lease lasts. On a busy machine, a command would take longer to start.
+    config = botocore.config.Config(read_timeout=3, retries={"total_max_attempts": 1})
+    client = boto3.client("dynamodb", endpoint_url=loss.survivor.url, config=config)
+    client.describe_table(TableName=loss.table)
+
     def put(number):
-        return loss.survivor.attempt("item", "put", loss.table, f'{{"id": "unknown{number}"}}', timeout="3s")
+        with pytest.raises((botocore.exceptions.ClientError, botocore.exceptions.ReadTimeoutError)):
+            client.put_item(TableName=loss.table, Item=items(f"unknown{number}")[0])
 
     for node in loss.doomed:
         node.kill()
     with concurrent.futures.ThreadPoolExecutor(count) as pool:
-        assert all(done.returncode != 0 for done in pool.map(put, range(count)))
+        list(pool.map(put, range(count)))
 
 
 @pytest.mark.parametrize("kind", [ClusterLoss, PartitionLoss], ids=["cluster", "partition"])

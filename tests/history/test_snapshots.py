@@ -10,7 +10,7 @@ import pytest
 from harness.follower import Follower
 from harness.nodes import until
 from harness.recoveries import Loss
-from harness.served import Served, fails
+from harness.served import STREAM, Served, fails
 from harness.snapshots import (
     OldCopyOfOne,
     RunningSnapshots,
@@ -130,10 +130,18 @@ def test_a_subscription_in_the_shards_of_a_lost_split(tmp_path):
 
 
 def test_readers_in_a_catalog_that_is_newer_than_the_log_skip_no_new_change(tmp_path):
-    """In a cluster of two nodes, both have the catalog, and one has the partition."""
+    """In a cluster of two nodes, the first decides on the catalog. Only the second goes back."""
 
     class TwoNodes(Loss):
         node_count = 2
+
+        def choose_survivor(self):
+            def is_on_second_node():
+                self.table = self.nodes[0].create(StreamSpecification=STREAM)
+                Loss.choose_survivor(self)
+                return self.survivor is self.nodes[1]
+
+            until("a new table is on the second node", is_on_second_node)
 
     with TwoNodes(tmp_path) as loss, Function() as function:
         holder = loss.survivor

@@ -17,7 +17,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, ConsumerShard, LeaderReport, ShardKey, ShardPosition, ShardProgress, Table, Trouble, WentBack};
+use super::{
+    Catalog, ConsumerShard, LeaderReport, ShardKey, ShardPosition, ShardProgress, Table, Trouble, WentBack,
+};
 use crate::{
     delivery::LaneProgress,
     model::id::{GroupId, TableId, Timeline},
