@@ -40,7 +40,7 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
 
     cluster.kill(1);
     cluster.kill(2);
-    let sentence = "3 replicas, 1 alive: nothing can be written, or read consistently.";
+    let sentence = "3 replicas, 1 alive: nothing can be read or written.";
     let critical = until("/health telling it", async || {
         let said = cluster.nodes[0].http("/health");
         said.contains(&format!("\r\n\r\ncritical\n{sentence}\n")).then_some(said)

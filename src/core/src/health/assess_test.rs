@@ -103,7 +103,7 @@ fn one_of_two_replicas_writes_nothing() {
     assert_eq!(
         texts(&health),
         [
-            "2 replicas, 1 alive: nothing can be written, or read consistently.",
+            "2 replicas, 1 alive: nothing can be read or written.",
             "1 of the 2 nodes that keep the catalog are alive: tables, triggers and consumers cannot be created, changed or \
              deleted.",
             "Node 2 (n2:1) does not answer.",
@@ -159,7 +159,7 @@ fn a_replica_that_has_lost_its_items_does_not_count() {
         ]
     );
     let health = lose(1);
-    assert_eq!(texts(&health)[0], "3 replicas, 1 alive: nothing can be written, or read consistently.");
+    assert_eq!(texts(&health)[0], "3 replicas, 1 alive: nothing can be read or written.");
     assert!(health.findings.iter().all(|it| it.advice.contains("Corruption")), "{health:?}");
 }
 

@@ -83,15 +83,9 @@ impl Describer<'_> {
                     "They are made as soon as a node can take them.",
                 ));
             } else if !one.is_writable() {
-                let not = if alive == 0 { "read or written" } else { "written, or read consistently" };
                 let text = match what {
-                    Some(tables) => {
-                        format!("{replicas}, {alive} alive: {tables} cannot be {not}.")
-                    }
-                    None if alive == 0 => format!("{replicas}, 0 alive: nothing can be read or written."),
-                    None => {
-                        format!("{replicas}, {alive} alive: nothing can be written, or read consistently.")
-                    }
+                    Some(tables) => format!("{replicas}, {alive} alive: {tables} cannot be read or written."),
+                    None => format!("{replicas}, {alive} alive: nothing can be read or written."),
                 };
                 findings.push(self.lacking(&groups, Severity::Critical, text));
             } else if one.tolerated_failures() == 0 && self.catalog.nodes.len() > 1 {

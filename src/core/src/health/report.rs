@@ -234,7 +234,7 @@ impl GroupHealth {
         self.majorities.iter().all(|voters| 2 * counted(voters) > voters.len())
     }
 
-    /// Whether a replica is alive, which is enough for eventually consistent reads.
+    /// Whether a replica is alive, which is enough for local reads.
     pub fn is_readable(&self) -> bool {
         !self.alive.is_empty()
     }
