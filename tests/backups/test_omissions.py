@@ -139,8 +139,8 @@ def test_a_failure_table_whose_name_is_taken_is_named(site, new_site):
 def test_a_restore_of_an_earlier_time_names_the_readers_that_were_deleted_since(site):
     site.wait_until_archived()
     before = now()
-    site.run("trigger", "delete", "verify")
-    site.run("consumer", "delete", "users", "index")
+    site.run("trigger", "delete", "verify", "--yes")
+    site.run("consumer", "delete", "users", "index", "--yes")
     after = now()
 
     restore = ["restore", "users", "--with-triggers"]

@@ -93,7 +93,7 @@ def test_a_rewind_skips_no_earlier_stream(node):
     node.run("consumer", "read", name, "c", "--exactly", "1")
     for change in ("disable", "enable"):
         node.run("stream", change, name)
-    assert "earlier stream" in node.run("consumer", "rewind", name, "c", "--to", "1h", code=1)
+    assert "earlier stream" in node.run("consumer", "rewind", name, "c", "--to", "1h", "--yes", code=1)
 
 
 def test_completions():

@@ -111,7 +111,7 @@ def test_a_late_acknowledgement_does_not_hide_why_the_node_has_ended_the_call(no
             if way == "replaced":
                 client.table("jobs").consume(name, position=position, positions=True).close()
             else:
-                node.run("consumer", "delete", "jobs", name)
+                node.run("consumer", "delete", "jobs", name, "--yes")
             # The node ends the calls of both members at the same change of its catalog.
             with pytest.raises(errors.Rejected, match=way):
                 list(witness)

@@ -92,7 +92,7 @@ def story(request, tmp_path_factory):
         loss.put(*LOST)
         function.wait_for(*LOST)
         lost = save_positions(loss, shard, LOST[-1])
-        loss.node.run("trigger", "rewind", "paused", "--to", "latest")
+        loss.node.run("trigger", "rewind", "paused", "--to", "latest", "--yes")
 
         loss.recover()
         loss.put(*NEW)

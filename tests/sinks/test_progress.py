@@ -72,7 +72,7 @@ def test_messages_in_nats_show_that_a_sink_has_run_even_without_its_consumer(nod
     table.sink(nats)
     lose_progress(nats, table)
     [consumer] = re.findall(r"sink-nats-\w+", node.run("consumer", "list", table))
-    node.run("consumer", "delete", table, consumer)
+    node.run("consumer", "delete", table, consumer, "--yes")
     assert "--copy-again" in table.sink(nats, code=1)
     assert len(nats.messages(table)) == 1
 

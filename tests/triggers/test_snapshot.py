@@ -323,7 +323,7 @@ def test_a_snapshot_needs_the_right_to_scan(closed_node, hook, tmp_path):
 
     assert "dynamodb:Scan" in node.run(*create, hook.url, *FROM_SNAPSHOT, key=reader, code=2)
     node.run(*create, f"{hook.origin}/changes", "--name", "changes", key=reader)
-    assert "dynamodb:Scan" in node.run("trigger", "rewind", "changes", "--to", "snapshot", key=reader, code=2)
+    assert "dynamodb:Scan" in node.run("trigger", "rewind", "changes", "--to", "snapshot", "--yes", key=reader, code=2)
 
     node.run(*create, hook.url, "--name", "items", "--paused", *FROM_SNAPSHOT, key=scanner)
     redirect = ["trigger", "update", "items", "--target", f"{hook.origin}/other"]
@@ -393,7 +393,7 @@ def test_a_snapshot_is_refused_with_a_tumbling_window(node, table, hook):
     assert node.json("trigger", "list", table.name) == []
 
     trigger = table.create_trigger(hook.url, "--tumbling", "10s")
-    assert refusal in trigger.run("rewind", "--to", "snapshot", code=2)
+    assert refusal in trigger.run("rewind", "--to", "snapshot", "--yes", code=2)
 
 
 def test_a_tumbling_window_that_is_added_during_the_copy_begins_after_it(table, hook):

@@ -175,6 +175,7 @@ const OUTAGES: &[&str] = &[
 ];
 
 const RECOVERY: &[&str] = &[
+    "fault: disks_go_back",
     "fault: majority_lost",
     "invariant: inherited",
     "invariant: one_history",
