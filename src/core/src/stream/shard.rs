@@ -94,6 +94,12 @@ impl Numbering {
         self.number_at(Mark { index, era: self.eras.at(index) }, ordinal)
     }
 
+    /// The number that shows where a reader is: all records before it are passed. It has the era of the last entry that the reader
+    /// has seen, because the next one may not be logged yet. So a new leader does not change it.
+    pub fn of_cursor(&self, cursor: Cursor) -> SequenceNumber {
+        self.number_at(Mark { index: cursor.index, era: self.eras.at(cursor.last_index()) }, cursor.ordinal)
+    }
+
     /// The number of the change at place `ordinal` in a marked entry.
     pub fn number_at(&self, Mark { index, era }: Mark, ordinal: u32) -> SequenceNumber {
         let recoveries = self.recoveries_before(index);

@@ -303,7 +303,7 @@ async fn describe_shard(
         ShardPosition::At(next) => (Phase::Stream, *next),
         ShardPosition::Done | ShardPosition::DoneCopying { .. } => (Phase::Done, None),
     };
-    let number = next.map(|at| catalog.numbering(stream_ms, group).number(at.index, at.ordinal));
+    let number = next.map(|at| catalog.numbering(stream_ms, group).of_cursor(at));
     let lag = if phase == Phase::Done {
         Lag::NONE
     } else {

@@ -302,7 +302,7 @@ async fn describe_shard(
     TriggerShardDescription {
         id: shard.id(),
         node: progress.node,
-        number: next.map(|at| catalog.numbering(shard.stream_ms, shard.group).number(at.index, at.ordinal)),
+        number: next.map(|at| catalog.numbering(shard.stream_ms, shard.group).of_cursor(at)),
         is_copying: progress.is_copying(),
         copied_items: progress.copied_items,
         trouble: progress.trouble,
