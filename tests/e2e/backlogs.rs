@@ -127,6 +127,7 @@ async fn no_command_skips_unread_records_without_consent() {
     for line in [
         "trigger delete mailer",
         "trigger rewind mailer --to latest",
+        &format!("trigger update mailer {removals}"),
         "consumer delete users index",
         "consumer rewind users index --to latest",
         &format!("consumer filter users index {removals}"),
@@ -139,4 +140,29 @@ async fn no_command_skips_unread_records_without_consent() {
     assert_eq!(behind.read("index"), (0, 20));
     expect(&behind.cluster, "consumer delete users index", 0, "is deleted");
     expect(&behind.cluster, "trigger delete mailer --yes", 0, "deleted");
+}
+
+#[tokio::test]
+async fn records_from_before_a_trigger_began_are_not_its_backlog() {
+    let behind = Behind::begin(HOUR, HOUR).await;
+    expect(
+        &behind.cluster,
+        &format!("trigger create users {}/late --name late --paused", behind.function.url),
+        0,
+        "",
+    );
+    expect(&behind.cluster, "trigger rewind late --to trim-horizon", 0, "");
+    put_all(&behind.client, &behind.table.name, 3, 2..3).await;
+    expect(&behind.cluster, "trigger delete late", 1, "has 3 unread records");
+}
+
+#[tokio::test]
+async fn a_chosen_backlog_stays_until_the_retention_is_shortened() {
+    let behind = Behind::begin(HOUR, 3 * HOUR).await;
+    for (retention, backlog) in [(HOUR, 3 * HOUR), (2 * HOUR, 3 * HOUR), (HOUR, HOUR)] {
+        let change =
+            behind.client.update_retention(&behind.table.name, retention, false).await.expect("it is set");
+        let table = behind.cluster.everywhere(&behind.table.name).await;
+        assert_eq!([change.backlog_ms, table.backlog_ms].map(Duration::from_millis), [backlog; 2]);
+    }
 }

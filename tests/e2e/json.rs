@@ -54,8 +54,8 @@ async fn triggers_are_managed_in_json() {
     );
     assert_eq!((status, &updated["enabled"]), (200, &json!(true)), "{updated}");
     assert_eq!(updated["settings"]["batchSize"], 7, "what is not said stays");
-    let (status, refused) = ask("Triggers.ListFailures", json!({"triggerId": id}));
-    assert_eq!(status, 400, "{refused}");
+    let listed = ask("Triggers.ListFailures", json!({"triggerId": id}));
+    assert_eq!(listed, (200, json!({"failures": []})), "the limit implies a failure table");
     let (_, status) = ask("Cluster.GetClusterStatus", json!({"counters": true}));
     assert_eq!(status["nodes"][0]["alive"], true);
     assert!(status["nodes"][0]["counters"]["writes"].is_u64());

@@ -100,3 +100,26 @@ def test_single_records_are_redriven_or_dismissed(hook, failed):
     assert "148 failed records" in trigger.run("dismiss", "--all-records", code=1)
     trigger.run("dismiss", "--all-records", "--yes")
     assert trigger.json("failures") == []
+
+
+def test_failed_records_are_left_behind_only_with_consent(failed):
+    trigger, _ = failed
+    assert "has failed records" in trigger.run("update", "--on-failure", "none", code=1)
+    assert len(trigger.json("failures")) == 150
+
+
+def test_a_key_that_is_denied_a_table_cannot_read_its_implied_failure_table(closed_node, hook):
+    table = Table(closed_node)
+    hook.respond = rejecting("secret")
+    trigger = table.create_trigger(hook.url, "--retries", 0)
+    table.put("secret")
+    trigger.wait_for_failures(1)
+    statements = [
+        {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"},
+        {"Effect": "Deny", "Action": "dynamodb:*", "Resource": f"arn:aws:dynamodb:*:*:table/{table.name}"},
+    ]
+    policy = closed_node.folder / "policy.json"
+    policy.write_text(json.dumps({"Version": "2012-10-17", "Statement": statements}))
+    db = closed_node.client("dynamodb", closed_node.create_key("limited", "--policy", policy))
+    with pytest.raises(db.exceptions.ClientError, match="explicit deny"):
+        db.scan(TableName=f"{table.name}-trigger-failures")

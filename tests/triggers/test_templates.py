@@ -11,7 +11,7 @@ class Project:
     def __init__(self, node, hook, file):
         self.node, self.hook, self.file, self.table = node, hook, file, new_name()
 
-    def apply(self, *words, view="NEW_IMAGE", code=0, **paths):
+    def apply(self, *words, view="NEW_IMAGE", code=0, pattern=None, **paths):
         """`paths`: the path of each trigger's function, by the trigger's id."""
         stream = {"StreamSpecification": {"StreamViewType": view}}
         properties = KEY | stream | {"TableName": self.table, "BillingMode": "PAY_PER_REQUEST"}
@@ -19,6 +19,8 @@ class Project:
         source = {"EventSourceArn": {"Fn::GetAtt": ["T", "StreamArn"]}, "StartingPosition": "LATEST"}
         for id, path in paths.items():
             function = {"FunctionName": self.hook.origin + path}
+            if pattern:
+                function["FilterCriteria"] = {"Filters": [{"Pattern": pattern}]}
             resources[id] = {"Type": "AWS::Lambda::EventSourceMapping", "Properties": source | function}
         self.file.write_text(json.dumps({"Resources": resources}))
         return self.node.run("apply", self.file, "--stack", self.table, *words, code=code)
@@ -57,3 +59,9 @@ def test_a_trigger_with_unread_records_is_deleted_only_with_consent(node, projec
     assert len(node.json("trigger", "list", project.table)) == 1
     project.apply("--yes")
     assert node.json("trigger", "list", project.table) == []
+
+
+def test_a_successor_with_a_narrower_filter_needs_consent(project, hook):
+    assert "has 2 unread records" in project.apply(Cleanup="/cleanup", pattern='{"eventName": ["REMOVE"]}', code=1)
+    hook.respond_with(200)
+    hook.wait_for("a", "b")

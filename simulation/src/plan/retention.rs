@@ -116,7 +116,7 @@ impl Plan {
         self
     }
 
-    /// How long a table is told to keep unread records, ms. A change of its retention would bring the default back.
+    /// How long a table is told to keep unread records, ms. A table whose retention changes keeps the default.
     pub fn backlog_ms(&self, table: usize) -> Option<u64> {
         let changes = |actor: &Actor| actor.table == table && matches!(actor.role, Role::Retainer { .. });
         let retention_ms = self.tables[table].retention_ms;

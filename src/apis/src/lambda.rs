@@ -270,9 +270,11 @@ struct MappingRequest {
     #[serde(rename = "KMSKeyArn")]
     kms_key_arn: Option<String>,
     /// Our own, for an update: a later stream of the table, which the mapping reads after the rest of its present one.
-    watertable_next_stream_arn: Option<String>,
+    #[serde(rename = "WatertableNextStreamArn")]
+    next_stream_arn: Option<String>,
     /// Our own, for an update: whether the mapping goes back to the oldest record.
-    watertable_rewind: bool,
+    #[serde(rename = "WatertableRewind")]
+    rewinds: bool,
     #[serde(flatten)]
     unread: Map<String, Value>,
 }
@@ -527,14 +529,14 @@ async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<V
         _ => "Updating",
     };
     let credentials = triggers::GivenCredentials::default();
-    if let Some(arn) = &request.watertable_next_stream_arn {
+    if let Some(arn) = &request.next_stream_arn {
         let stream =
             StreamArn::parse(arn).ok_or_else(|| Exception::invalid(format!("Invalid StreamArn: {arn}")))?;
         mappings::continue_with(caller, &trigger, &stream).await?;
     }
     let updated = triggers::change(caller, trigger, target, to, credentials, request.enabled).await?;
     // After the change, so that only the new function gets the records again.
-    if request.watertable_rewind {
+    if request.rewinds {
         mappings::rewind(caller, &updated).await?;
     }
     Ok(mapping_out(mappings::describe(caller, updated), Some(state)))

@@ -72,7 +72,7 @@ pub enum Command {
     },
     /// Change which records a consumer is to get.
     ///
-    /// A consumer keeps the filter of its first member, and refuses a member that would get less. Without --filter, it is to get all
+    /// A consumer keeps the filter of its programs, and refuses a member that would get fewer records. Without --filter, it is to get all
     /// records. The command asks before a filter may skip unread records.
     #[command(
         after_help = "Example:\n  watertable consumer filter airports audit --filter '{\"eventName\": [\"REMOVE\"]}'"
@@ -332,6 +332,7 @@ async fn read(global: &Global, client: &Client, reading: Reading) -> Result<(), 
     let open = |from: From, left: u64| OpenConsumer {
         credit: reading.exactly.map_or(CREDIT, |_| left.min(CREDIT)) as u32,
         filters: reading.filter.clone(),
+        guest: true,
         projection_expression: reading.projection.clone(),
         expression_attribute_names: reading.names.iter().cloned().collect(),
         ..from.request(&reading.table, &reading.name)

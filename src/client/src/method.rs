@@ -213,6 +213,6 @@ mod tests {
             assert!(text.contains(name), "{} is not a method of the API", method.path);
             assert_eq!(method.path().as_str(), method.path);
         }
-        assert_eq!(Method::ALL.len(), 76, "one for each rpc of proto/watertable/v1 that the client calls");
+        assert_eq!(Method::ALL.len(), 79, "one for each rpc of proto/watertable/v1 that the client calls");
     }
 }

@@ -26,5 +26,5 @@ mod policy_test;
 
 pub use credentials::{Credentials, Unsigned};
 pub use error::PolicyError;
-pub use policy::{Policy, PolicyKind, decide, decide_for_bucket};
+pub use policy::{Denial, Policy, PolicyKind, decide, decide_for_bucket};
 pub use request::{Detail, ItemAccess, Request, User};

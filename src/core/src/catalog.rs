@@ -78,7 +78,7 @@ pub use stored::Writes;
 pub use stream::{Shard, ShardSpan, Stream, StreamStatus};
 pub use timeline::Fork;
 pub use trigger::{
-    Claim, Dropped, NAME_TAG, NewTrigger, ProgressReport, SettingsChange, ShardProgress, ShardStart,
-    StartingPosition, Trigger, TriggerCommand, Trouble,
+    Claim, Dropped, FAILURE_TABLE_SUFFIX, NAME_TAG, NewTrigger, ProgressReport, SettingsChange,
+    ShardProgress, ShardStart, StartingPosition, Trigger, TriggerCommand, Trouble,
 };
 pub use vectors::{NewVectorIndex, TableVectorIndex, VectorCommand};

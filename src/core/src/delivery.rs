@@ -81,7 +81,7 @@ pub use event::{DiscardReport, RecordFormat, event_of};
 pub use headers::{Headers, parse_headers};
 pub use lane::{BATCH_BYTES_MAX, Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings};
 pub use mistakes::{Mistake, mistake_in};
-pub use pattern::Filter;
+pub use pattern::{Filter, covers};
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;
 pub use progress::{CopyProgress, LaneProgress};

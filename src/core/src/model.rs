@@ -26,6 +26,7 @@ mod builder;
 pub mod codec;
 mod decimal;
 mod encoded;
+pub mod era;
 pub mod error;
 pub mod format;
 pub mod format1;

@@ -22,7 +22,8 @@
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))] // a new variant is decided on wherever it matters
 
 mod arn;
-mod era;
+#[cfg(test)]
+mod era_test;
 mod event;
 mod iterator;
 mod record;
@@ -31,8 +32,8 @@ mod retention;
 mod shard;
 pub mod token;
 
+pub use crate::model::era::{EraId, Eras, Fate, Mark};
 pub use arn::{REGION, StreamArn, label_of, own_arn, table_arn, table_in_arn};
-pub use era::{EraId, Eras, Fate, Mark};
 pub use event::{EVENT_SOURCE, EVENT_VERSION, write_identity};
 pub use iterator::{Cursor, Error, IteratorPosition, ShardIterator, Start};
 pub use record::event_id;

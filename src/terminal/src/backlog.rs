@@ -6,8 +6,18 @@ use std::{
 };
 
 use watertable_client::{Consumer, ConsumerShard, Trigger, TriggerShard};
+use watertable_core::delivery::covers;
 
 use super::{Error, output::confirm, time};
+
+/// What a narrower filter does to a backlog.
+pub const NARROWED: &str = "Its function never gets those that do not match the new filter.";
+
+/// Whether new patterns may leave out records that a trigger is to get now.
+pub fn narrows(patterns: &[String], trigger: &Trigger) -> bool {
+    let present = trigger.settings.as_ref().and_then(|settings| settings.filters.as_ref());
+    !covers(patterns, present.map_or(&[], |filters| &filters.patterns))
+}
 
 /// The records that a trigger or a consumer has not read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,7 +79,7 @@ impl Backlog {
         for lag in lags {
             sum.records += lag.records.unwrap_or(0);
             sum.is_exact &= lag.records.is_some() && !lag.is_estimated;
-            sum.oldest_ms = sum.oldest_ms.max(lag.age_ms.unwrap_or(0));
+            sum.oldest_ms = sum.oldest_ms.max(lag.age_ms.filter(|_| lag.records != Some(0)).unwrap_or(0));
             sum.is_incomplete |= lag.age_ms.is_none();
         }
         sum

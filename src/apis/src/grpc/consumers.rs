@@ -237,6 +237,7 @@ fn open_in(caller: &Guarded, open: v1::OpenConsumer) -> Result<OpenConsumer, Err
         transactions: open.transactions,
         resolved_interval_ms: open.resolved_interval_millis,
         is_exclusive: open.exclusive,
+        is_guest: open.guest,
         delivery: delivery_in(open.delivery)?,
         until_idle: open.until_idle,
     })

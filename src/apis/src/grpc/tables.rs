@@ -225,6 +225,7 @@ fn retention_change_out(change: retention::RetentionChange, retention_ms: u64) -
     v1::RetentionChange {
         previous_retention_ms: change.previous_ms,
         existing_retention_ms: retention_ms,
+        backlog_ms: change.backlog_ms,
         trimmed_from_ms,
         trimmed_until_ms,
         consumers: change.consumers,

@@ -14,7 +14,7 @@ use std::{
 use serde_json::json;
 
 use watertable_template::{self as template, Fault, Inputs, Wanted};
-use watertable_terminal::backlog::Backlog;
+use watertable_terminal::backlog::{Backlog, NARROWED, narrows};
 
 use self::{
     cluster::Cluster,
@@ -43,14 +43,14 @@ It deletes the global indexes and triggers that this template created earlier an
 If the template says so, it also replaces a stream, turns on time to live, or turns off point-in-time recovery.
 Applying the old template again does not bring back a trigger's position, expired items or recovery history.
 A trigger that is replaced hands its unread records to its successor.
-The command asks only before it deletes a trigger that has unread records, so check with --dry-run first.")]
+The command asks only before a deletion or a new filter skips unread records, so check with --dry-run first.")]
 pub(super) struct Arguments {
     /// A template of CloudFormation or SAM, in YAML or JSON.
     file: PathBuf,
     /// Show what would be done, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before deleting a trigger that has unread records.
+    /// Do not ask before deleting a trigger that has unread records, or narrowing its filter.
     #[arg(long)]
     yes: bool,
     /// Where functions are called by their names [default: that of the node].
@@ -98,7 +98,7 @@ enum Triggers {
     None,
 }
 
-/// How a template is applied. The modes differ in what becomes of a trigger that is to be deleted, but has unread records.
+/// How a template is applied. The modes differ in what becomes of a trigger whose unread records it would skip.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// Nothing is changed.
@@ -266,30 +266,37 @@ impl Template {
     }
 }
 
-/// Looks for unread records of the triggers that the steps delete, before any step is done.
+/// Looks for unread records that the steps would cut off, by deleting their trigger or by narrowing its filter. No step is done yet.
 async fn guard_backlogs(
     global: &Global,
     mode: Mode,
     steps: &mut Vec<Step<'_>>,
     tell: &mut impl FnMut(Event<'_>),
 ) -> Result<(), Error> {
-    let deleted: Vec<String> = steps.iter().filter_map(Step::deleted_trigger).map(str::to_owned).collect();
-    for id in deleted {
-        let backlog = match global.client()?.trigger_with_counts(&id).await {
+    let affected = steps.iter().filter_map(Step::affected_trigger);
+    let affected: Vec<_> = affected.map(|(id, patterns)| (id.to_owned(), patterns)).collect();
+    for (id, patterns) in affected {
+        let trigger = match global.client()?.trigger_with_counts(&id).await {
             Err(error) if error.is_not_found() => continue,
-            trigger => Backlog::of_trigger(&trigger?),
+            trigger => trigger?,
         };
-        let effect =
-            "The template no longer has this trigger. If it is deleted, its function never gets them.";
+        let effect = match patterns {
+            None => {
+                "The template no longer has this trigger. If it is deleted, its function never gets them."
+            }
+            Some(patterns) if narrows(&patterns, &trigger) => NARROWED,
+            Some(_) => continue,
+        };
+        let backlog = Backlog::of_trigger(&trigger);
         match mode {
             _ if backlog.is_empty() => {}
             Mode::Ask => backlog.require_consent(effect)?,
             Mode::DryRun | Mode::Agreed => tell(Event::Warning(&format!("{backlog} {effect}"))),
             Mode::Unattended => {
                 tell(Event::Warning(&format!(
-                    "trigger {id} is not in the template, but stays because it has unread records"
+                    "trigger {id} stays as it is, because the template would skip its unread records"
                 )));
-                steps.retain(|step| step.deleted_trigger() != Some(&id));
+                steps.retain(|step| step.affected_trigger().is_none_or(|(other, _)| other != id));
             }
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use watertable_client::{Client, RetentionChange};
-use watertable_core::{catalog::default_backlog_ms, model::TableName};
+use watertable_core::model::TableName;
 
 use super::{
     Error, Global,
@@ -21,7 +21,7 @@ pub(super) struct Arguments {
     #[arg(value_parser = time::parse_duration, value_name = "DURATION")]
     retention: Duration,
     /// How long to keep the records that a trigger, a consumer or a sink has not read, up to 35d [default: 7d if the retention is
-    /// from 24h to 7d, and else the retention].
+    /// from 24h to 7d, and else the retention]. It stays until you change it or shorten the retention.
     #[arg(long, value_parser = time::parse_duration, value_name = "DURATION")]
     backlog: Option<Duration>,
     /// Show which records would be trimmed, and change nothing.
@@ -42,8 +42,7 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
     }
     let change = client.update_retention_and_backlog(&table, retention, backlog, dry_run).await?;
     let retention_ms = retention.as_millis() as u64;
-    let backlog_ms =
-        backlog.map_or_else(|| default_backlog_ms(retention_ms), |backlog| backlog.as_millis() as u64);
+    let backlog_ms = change.backlog_ms.max(retention_ms);
     if global.output == Output::Json {
         return Ok(print_json(&json!({
             "tableName": table,

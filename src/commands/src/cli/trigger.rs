@@ -6,12 +6,14 @@ mod failures;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watertable_client::{Client, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerShard};
+use watertable_client::{
+    Client, NewTrigger, Start, StartingPosition, Trigger, TriggerChange, TriggerSettings, TriggerShard,
+};
 use watertable_core::{
     delivery::Filter,
     model::{TableName, id::TriggerId},
 };
-use watertable_terminal::backlog::Backlog;
+use watertable_terminal::backlog::{Backlog, NARROWED, narrows, require_consent};
 
 use super::{
     Error, Global,
@@ -82,6 +84,9 @@ pub(super) enum Command {
         target: Option<String>,
         #[command(flatten)]
         settings: Box<Settings>,
+        /// Do not ask before a new filter may skip unread records, or a new --on-failure leaves failed records behind.
+        #[arg(long)]
+        yes: bool,
     },
     /// Pause deliveries; the trigger keeps its position.
     #[command(after_help = "Example:\n  watertable trigger pause mailer")]
@@ -295,8 +300,11 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
         }
         Command::List { table } => list(global.output, &client.list_triggers(table.as_ref()).await?),
         Command::Describe(Chosen { id }) => show(global.output, &client.trigger(&id).await?),
-        Command::Update { chosen: Chosen { id }, target, settings } => {
+        Command::Update { chosen: Chosen { id }, target, settings, yes } => {
             settings.check()?;
+            if !yes {
+                require_consent_to_update(&client, &id, settings.wire()).await?;
+            }
             let change =
                 TriggerChange { trigger_id: id, target, settings: Some(settings.wire()), enabled: None };
             show(global.output, &settings.with_failures_table(&client, client.update_trigger(&change)).await?)
@@ -350,6 +358,24 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
 
 fn state(trigger: &Trigger) -> &'static str {
     if trigger.enabled { "enabled" } else { "disabled" }
+}
+
+/// Returns if new settings cut the function off from no record, or if the user agrees.
+async fn require_consent_to_update(client: &Client, id: &str, new: TriggerSettings) -> Result<(), Error> {
+    if new.filters.is_none() && new.on_failure.is_none() {
+        return Ok(());
+    }
+    let trigger = client.trigger_with_counts(id).await?;
+    if new.filters.as_ref().is_some_and(|filters| narrows(&filters.patterns, &trigger)) {
+        Backlog::of_trigger(&trigger).require_consent(NARROWED)?;
+    }
+    let present = trigger.settings.as_ref().map_or("", |settings| settings.on_failure());
+    if trigger.has_failures == Some(true) && new.on_failure.is_some_and(|next| next != present) {
+        require_consent(&format!(
+            "The trigger has failed records in {present}. It will no longer list or redrive them."
+        ))?;
+    }
+    Ok(())
 }
 
 /// The last result, and an earlier loss of records that later results would hide.

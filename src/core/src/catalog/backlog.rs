@@ -34,6 +34,11 @@ pub fn default_backlog_ms(retention_ms: u64) -> u64 {
 }
 
 impl Table {
+    /// The limit that the user has chosen, once the retention is set. An earlier choice stays unless the retention is shortened.
+    pub fn chosen_backlog_ms(&self, retention_ms: u64, requested_ms: Option<u64>) -> Option<u64> {
+        requested_ms.or(self.backlog.age_ms.filter(|_| retention_ms >= self.retention_ms))
+    }
+
     /// How long the records are kept that a registered reader has not read, ms. Never less than the retention.
     pub fn backlog_ms(&self) -> u64 {
         let chosen_ms = self.backlog.age_ms.unwrap_or_else(|| default_backlog_ms(self.retention_ms));

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Catalog, Outcome, Refusal, ShardKey, ShardPosition, Streams, Table, archive::DeletedReader};
+use crate::delivery::covers;
 use crate::model::{
     TableName, format,
     id::{DueTicket, NodeId, TableId},
@@ -225,6 +226,9 @@ pub struct Join {
     /// Whether the member replaces all others, moves the consumer to its start, and stays alone. Since format 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_exclusive: bool,
+    /// Whether the member may be only a look at the consumer, and so leaves its filters as they are. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guest: bool,
     /// The patterns of the records that the member gets. Absent: it reads no record, or the format is older than 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filters: Option<Vec<String>>,
@@ -301,9 +305,11 @@ impl Consumer {
 
     /// Whether a member with these patterns gets every record that the consumer is to get. Any other member would acknowledge
     /// records that nobody has seen.
-    fn admits(&self, patterns: &[String]) -> bool {
-        let Some(own) = &self.filters else { return true };
-        patterns.is_empty() || (!own.is_empty() && own.iter().all(|pattern| patterns.contains(pattern)))
+    fn admits(&self, patterns: &[String], is_guest: bool) -> bool {
+        match &self.filters {
+            Some(own) => covers(patterns, own),
+            None => patterns.is_empty() || !is_guest,
+        }
     }
 
     /// Whether the table is deleted and all its shards are completely read.
@@ -517,6 +523,7 @@ impl Catalog {
             now_ms,
             transactions,
             is_exclusive,
+            is_guest,
             filters,
         } = join;
         let id = self.table_read_by(&table, &name).ok_or_else(|| Refusal::NoTable(table.clone()))?.id;
@@ -546,7 +553,9 @@ impl Catalog {
             self.consumers.insert(key.clone(), new);
         }
         let Some(consumer) = self.consumers.get_mut(&key) else { return Err(self.no_consumer(&key)) };
-        if !is_exclusive && filters.as_ref().is_some_and(|filters| !consumer.admits(filters)) {
+        if !is_exclusive
+            && filters.as_ref().is_some_and(|filters| !consumer.admits(filters, is_guest && exists))
+        {
             let (_, name) = &key;
             return Err(Refusal::Invalid(format!(
                 "this filter is not that of consumer {name}, so it would acknowledge records that nobody has seen. To look at \
@@ -586,8 +595,8 @@ impl Catalog {
                 positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect_tree();
             consumer.streams = streams.unwrap_or(consumer.streams);
         }
-        // A member with a wider filter may be only a visitor, so it does not change what the consumer is for.
-        if is_exclusive || consumer.filters.is_none() {
+        // From now on, the consumer is to get what this member gets.
+        if is_exclusive || !exists || (filters.is_some() && !is_guest) {
             consumer.filters = filters;
         }
         consumer.transactions |= transactions;

@@ -62,6 +62,7 @@ fn key() -> ConsumerKey {
 fn joining(member: u64, start: ConsumerStart) -> Join {
     Join {
         is_exclusive: false,
+        is_guest: false,
         filters: None,
         table: name(),
         name: key().1,
@@ -293,4 +294,18 @@ fn a_member_is_refused_if_its_filter_would_skip_records_of_the_consumer() {
     };
     assert!(admits(&["a"], &["a"]) && admits(&["a"], &["b", "a"]) && admits(&["a"], &[]));
     assert!(!admits(&[], &["a"]) && !admits(&["a"], &["b"]) && !admits(&["a", "b"], &["a"]));
+}
+
+#[test]
+fn a_program_widens_the_filter_of_its_consumer_and_a_look_does_not() {
+    let (mut catalog, _) = with_stream(1);
+    let mut admits = |member, patterns: Option<&[&str]>, is_guest| {
+        let filters = patterns.map(|patterns| patterns.iter().map(ToString::to_string).collect());
+        let join = Join { filters, is_guest, ..joining(member, ConsumerStart::TrimHorizon) };
+        matches!(change(&mut catalog, ConsumerCommand::Join(Box::new(join))), Outcome::Joined { .. })
+    };
+    assert!(admits(1, None, false), "as in version 0.5");
+    assert!(!admits(2, Some(&["a"]), true), "the consumer's filter is not known");
+    assert!(admits(3, Some(&["a"]), false) && admits(4, Some(&[]), true) && admits(5, Some(&["a"]), true));
+    assert!(admits(6, Some(&[]), false) && !admits(7, Some(&["a"]), true));
 }

@@ -321,7 +321,7 @@ impl Catalog {
         let id = self.idle_table(name)?;
         let has_backlogs = self.format >= format::BACKLOGS;
         if let Some(table) = self.tables.get_mut(&id).filter(|_| has_backlogs) {
-            table.backlog.age_ms = backlog_ms;
+            table.backlog.age_ms = table.chosen_backlog_ms(retention_ms, backlog_ms);
             // The user has agreed that the older records are deleted, also the unread ones.
             if retention_ms < table.retention_ms && backlog_ms.is_none() {
                 self.shed_backlog(id, now_ms.saturating_sub(retention_ms));
@@ -452,10 +452,16 @@ impl Catalog {
                 removed.push(table.id);
             }
         }
+        // Forgetting a table also forgets which shards of removed streams the readers of all tables had finished. Commands of older
+        // formats keep their meaning.
+        let notes_first = self.format >= format::BACKLOGS;
+        if notes_first {
+            self.note_missed_streams(&before, now_ms);
+        }
         for id in removed {
             self.forget_table(id);
         }
-        if self.format >= format::GAPS {
+        if self.format >= format::GAPS && !notes_first {
             self.note_missed_streams(&before, now_ms);
         }
         self.reap_triggers();

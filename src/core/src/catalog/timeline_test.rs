@@ -137,6 +137,7 @@ fn join_at(catalog: &mut Catalog, index: u64) {
         now_ms: 9,
         transactions: false,
         is_exclusive: false,
+        is_guest: false,
     }))));
 }
 

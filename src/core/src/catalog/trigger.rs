@@ -29,7 +29,7 @@ const RECENT_FAILURE_MS: u64 = 120_000;
 const DROPPED_BATCHES_MAX: usize = 64;
 
 /// What follows the name of a table in the name of its triggers' implied failure table.
-const FAILURE_TABLE_SUFFIX: &str = "-trigger-failures";
+pub const FAILURE_TABLE_SUFFIX: &str = "-trigger-failures";
 
 /// The tag that holds the name of a trigger, as is the custom at AWS.
 pub const NAME_TAG: &str = "Name";

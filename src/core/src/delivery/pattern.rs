@@ -355,6 +355,11 @@ impl Object {
     }
 }
 
+/// Whether `patterns` certainly let every record through that `others` do. No pattern lets all records through.
+pub fn covers(patterns: &[String], others: &[String]) -> bool {
+    patterns.is_empty() || (!others.is_empty() && others.iter().all(|other| patterns.contains(other)))
+}
+
 #[cfg(test)]
 #[path = "pattern_test.rs"]
 mod tests;

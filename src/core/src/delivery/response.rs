@@ -415,7 +415,7 @@ mod tests {
             (InvokeProtocol::Lambda, 404, true),
             (InvokeProtocol::Lambda, 409, true),
             (InvokeProtocol::Lambda, 500, false),
-            (InvokeProtocol::Lambda, 502, false),
+            (InvokeProtocol::Lambda, 502, true),
             (InvokeProtocol::Lambda, 400, false),
             (InvokeProtocol::Webhook, 502, true),
             (InvokeProtocol::Webhook, 503, true),

@@ -11,9 +11,10 @@ use super::{
     expiry,
 };
 use crate::{
+    model::era::{EraId, Eras},
     model::misdated::MisdatedSpans,
     model::{Corrupt, StreamViewType, id::Position},
-    stream::{EraId, Eras, Rollover},
+    stream::Rollover,
 };
 
 /// The catalog forgets a stream soon after its last trim, so the ends of a few shards are enough.

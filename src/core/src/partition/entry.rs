@@ -37,12 +37,12 @@ use serde::{Deserialize, Serialize};
 
 pub use self::compression::{compress, decompress, is_compressed, uncompressed_len};
 use super::{Checkpoint, DueChanges, Indexes, ReaderId, Recount, VectorStep};
+use crate::model::era::EraId;
 use crate::model::misdated::MisdatedSpan;
 use crate::model::{
     Corrupt, StreamViewType, TraceParent, Writer, format, format1,
     id::{CallId, GroupId, HistoryId, TransactionId, TransactionInfo},
 };
-use crate::stream::EraId;
 
 const KIND_CHANGES: u8 = 1;
 /// Control entries of version 0.1.

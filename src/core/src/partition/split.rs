@@ -26,12 +26,12 @@ use super::{
     Checkpoints, Error, ExpiryBackfill, HistoryStart, IndexSize, Offset, ShardState, Space, State, View,
     range_of, stored::split,
 };
+use crate::model::era::Eras;
 use crate::model::{
     HashRange,
     id::{Position, TableId},
     lookup, vector,
 };
-use crate::stream::Eras;
 
 /// What a partition was like at its last change. Later entries do not touch this, so children are the same on every node,
 /// whenever they are born there.

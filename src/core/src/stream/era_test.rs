@@ -1,9 +1,8 @@
 use proptest::prelude::*;
 
-use super::*;
 use crate::{
-    model::id::GroupId,
-    stream::{Numbering, SequenceNumber},
+    model::{era::*, id::GroupId},
+    stream::{Cursor, Numbering, SequenceNumber},
 };
 
 const NOW_MS: u64 = ORIGIN_MS + 1_000_000;

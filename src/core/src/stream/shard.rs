@@ -4,11 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Cursor, EraId, Eras, Mark,
-    era::{GENERATION_MIN, TAGS},
-};
+use super::Cursor;
 use crate::model::{
+    era::{EraId, Eras, GENERATION_MIN, Mark, TAGS},
     id::GroupId,
     limits::{ENTRY_CHANGES_MAX, TRANSACTION_ITEMS_MAX},
 };
@@ -133,6 +131,13 @@ impl Numbering {
         let mark =
             mark.filter(|mark| mark.index <= index).unwrap_or(Mark { index, era: self.eras.at(index) });
         self.number_at(mark, cursor.ordinal.checked_sub(1).unwrap_or(ORDINAL_MAX))
+    }
+}
+
+impl Mark {
+    /// The mark of a position in a token that has no marks, and so is from before the first era.
+    pub fn before_eras(cursor: Cursor) -> Self {
+        Self { index: cursor.last_index(), era: EraId::default() }
     }
 }
 

@@ -33,6 +33,15 @@ pub fn seal_in(
     seal(&(position, timeline, marks), purpose, secret)
 }
 
+/// Writes a position from before the first era, which needs no marks.
+pub fn seal_unmarked(timeline: Timeline, position: &impl Serialize, purpose: &str, secret: &[u8]) -> String {
+    if timeline.is_first() {
+        seal(position, purpose, secret)
+    } else {
+        seal(&(position, timeline), purpose, secret)
+    }
+}
+
 /// What [`seal_in`] has written.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Opened<T, M> {

@@ -88,6 +88,8 @@ pub struct OpenConsumer {
     pub resolved_interval_ms: u32,
     /// See [`Join::is_exclusive`].
     pub is_exclusive: bool,
+    /// See [`Join::is_guest`].
+    pub is_guest: bool,
     /// When it is sent batches.
     pub delivery: Delivery,
     /// Whether it wants to know when the consumer has caught up.
@@ -265,6 +267,7 @@ impl Feeds {
             now_ms: self.node.now_ms(),
             transactions: false,
             is_exclusive: false,
+            is_guest: false,
             filters: None,
         };
         self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
@@ -349,6 +352,7 @@ impl Feeds {
             now_ms: self.node.now_ms(),
             transactions: options.transactions,
             is_exclusive: options.is_exclusive,
+            is_guest: options.is_guest && reads,
             filters: reads.then(|| canonical(&options.patterns)),
         };
         let outcome = self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;

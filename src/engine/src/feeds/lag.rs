@@ -88,6 +88,9 @@ impl Lag {
             let end = node.locate_in_backlog(shard, Start::Latest).await.ok()?;
             let request = PageRequest::at_once(cursor, usize::MAX).registered(due);
             let page = node.records(stream, partition, request).await.ok()?;
+            if page.records.is_empty() && page.next.is_none_or(|next| next >= end) {
+                return Some((0, false));
+            }
             let (read, first) = (page.records.len() as u64, page.records.first()?.sequence_number.index);
             Some(match page.next.filter(|next| *next < end) {
                 Some(next) => (read * (end.index - first) / (next.index - first).max(1), true),

@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use hyper::HeaderMap;
 use watertable_core::{
+    access::Denial,
     access::{Detail, ItemAccess, Policy, Request, User, decide},
+    catalog::FAILURE_TABLE_SUFFIX,
     catalog::archive::Importer,
     catalog::{AuditEvent, AuditOutcome, Catalog, FOLLOWER_TAG, Table},
     model::{
@@ -398,7 +400,15 @@ impl Guarded {
         let (Policies { user, key_policy, resource_policy }, remote) = (policies, self.0.remote);
         let request =
             Request { user, action, resource, source: remote.ip, is_secure: remote.is_secure, detail };
-        decide(key_policy, resource_policy, &request).map_err(|denial| self.deny(denial.message(&request)))
+        decide(key_policy, resource_policy, &request)
+            .map_err(|denial| self.deny(denial.message(&request)))?;
+        // Nobody has chosen the name of an implied failure table, so no policy has been written with it in mind.
+        let Some(source) = resource.strip_suffix(FAILURE_TABLE_SUFFIX) else { return Ok(()) };
+        let request = Request { resource: source, ..request };
+        match decide(key_policy, None, &request) {
+            Err(denial @ Denial::Explicit(_)) => Err(self.deny(denial.message(&request))),
+            Err(Denial::Implicit) | Ok(()) => Ok(()),
+        }
     }
 
     fn deny(&self, message: String) -> Error {

@@ -24,6 +24,8 @@ const HIDDEN: &str = "(hidden)";
 pub struct RetentionChange {
     /// The retention before, ms.
     pub previous_ms: u64,
+    /// How long unread records are kept from now on, ms.
+    pub backlog_ms: u64,
     /// If it trims records: when the oldest of them was made, and the time before which all are trimmed; ms since 1970.
     pub trims: Option<(u64, u64)>,
     /// The consumers that have not acknowledged all of these.
@@ -49,7 +51,7 @@ pub(super) fn is_long(caller: &Guarded, retention_ms: u64) -> Result<bool, Error
 #[derive(Clone, Copy)]
 pub struct Retention {
     pub retention_ms: u64,
-    /// For those that a trigger or a consumer has not read; absent: the default for this retention.
+    /// For those that a trigger or a consumer has not read; absent: see `Table::chosen_backlog_ms`.
     pub backlog_ms: Option<u64>,
 }
 
@@ -79,11 +81,14 @@ pub async fn update(
         require_archive(caller, FEATURE)?;
     }
     let is_shortened = retention_ms < table.retention_ms;
+    let next_backlog_ms = table.chosen_backlog_ms(retention_ms, backlog_ms);
+    let next_backlog_ms =
+        next_backlog_ms.unwrap_or_else(|| default_backlog_ms(retention_ms)).max(retention_ms);
     // A shorter retention also deletes the unread records that are older.
-    let unread_ms =
-        backlog_ms.unwrap_or(if is_shortened { retention_ms } else { default_backlog_ms(retention_ms) });
+    let unread_ms = if is_shortened && backlog_ms.is_none() { retention_ms } else { next_backlog_ms };
     let mut change = RetentionChange {
         previous_ms: table.retention_ms,
+        backlog_ms: next_backlog_ms,
         trims: None,
         consumers: Vec::new(),
         triggers: Vec::new(),

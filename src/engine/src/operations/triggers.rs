@@ -12,7 +12,7 @@ use watertable_core::{
         TableName, format,
         id::{NodeId, TableId, TriggerId},
     },
-    stream::{Cursor, SequenceNumber, ShardId, StreamArn},
+    stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
     tree::CollectTree,
 };
 
@@ -379,12 +379,24 @@ pub async fn get(caller: &Guarded, text: &str) -> Result<TriggerDescription, Err
 /// Adds the lags in records. They include the records that the filters leave out.
 pub async fn count_records(caller: &Guarded, described: &mut TriggerDescription) {
     let Some(stream) = source(&caller.node().catalog(), &described.trigger) else { return };
-    let due = described.trigger.due;
-    let count = async |shard: &mut TriggerShardDescription| {
+    let (node, trigger) = (caller.node(), &described.trigger);
+    let due = trigger.due;
+    // A rewind can lead to records from before the trigger began. Those were never due to it.
+    let is_rewound = trigger.shards.values().any(|progress| progress.rewinds() > 0);
+    let began_ms = (is_rewound && trigger.start == StartingPosition::Latest && due.is_none())
+        .then_some(trigger.created_ms);
+    let count_unread = async |shard: &TriggerShardDescription| {
         let stream = StreamArn { stream_ms: shard.id.created_ms, ..stream.clone() };
-        let cursor = shard.number.filter(|_| !shard.lag.has_gap).map(Cursor::at);
+        let mut cursor = shard.number.filter(|_| !shard.lag.has_gap).map(Cursor::at);
+        if let Some(began_ms) = began_ms {
+            cursor = cursor
+                .max(Some(node.locate_in_backlog(shard.id.into(), Start::Timestamp(began_ms)).await.ok()?));
+        }
+        Lag::count(node, &stream, shard.id.into(), cursor, due).await
+    };
+    let count = async |shard: &mut TriggerShardDescription| {
         shard.lag_records = match shard.lag.age_ms {
-            Some(1..) => Lag::count(caller.node(), &stream, shard.id.into(), cursor, due).await,
+            Some(1..) => count_unread(shard).await,
             age_ms => age_ms.map(|_| (0, false)),
         };
     };

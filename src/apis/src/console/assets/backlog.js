@@ -14,7 +14,7 @@ import { button, count, duration, el, moment, plural } from "./dom.js";
  * @param {ShardLag[]} shards
  */
 export function backlogText(shards) {
-    const oldestMillis = Math.max(0, ...shards.map(({ lagMillis }) => lagMillis ?? 0));
+    const oldestMillis = Math.max(0, ...shards.map(({ lagMillis, lagRecords }) => (lagRecords === 0 ? 0 : (lagMillis ?? 0))));
     if (oldestMillis === 0) {
         const isKnown = shards.every(({ lagMillis }) => lagMillis !== undefined);
         return isKnown ? "" : "It may have unread records: a shard did not respond.";

@@ -78,9 +78,17 @@ impl Step<'_> {
         matches!(self.action, Action::RecordTable(..) | Action::RecordTrigger(..))
     }
 
-    /// The id of the trigger that it deletes, if it does.
-    pub(super) fn deleted_trigger(&self) -> Option<&str> {
-        if let Action::Delete(mapping) = &self.action { Some(mapping.uuid()) } else { None }
+    /// The id of the trigger that it deletes or changes, and the patterns that this has afterwards; `None` for a deletion.
+    pub(super) fn affected_trigger(&self) -> Option<(&str, Option<Vec<String>>)> {
+        match &self.action {
+            Action::Delete(mapping) => Some((mapping.uuid(), None)),
+            Action::Update(trigger, _, mapping) | Action::Replace(trigger, _, Succession { mapping, .. }) => {
+                let filters = trigger.settings["FilterCriteria"]["Filters"].as_array().into_iter().flatten();
+                let patterns = filters.filter_map(|filter| Some(filter["Pattern"].as_str()?.to_owned()));
+                Some((mapping.uuid(), Some(patterns.collect())))
+            }
+            _ => None,
+        }
     }
 
     pub(super) async fn execute(&self, cluster: &Cluster) -> Result<(), sdk::Fault> {

@@ -211,6 +211,7 @@ impl Program {
             transactions: false,
             resolved_interval_ms: 0,
             is_exclusive: false,
+            is_guest: false,
             delivery,
             until_idle: false,
         };

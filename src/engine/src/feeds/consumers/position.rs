@@ -35,6 +35,11 @@ impl TablePosition {
             Some((*shard, listed.max(marks.get(shard).copied())?))
         };
         let marks: Marks = self.positions.iter().filter_map(mark).collect();
+        // A position keeps its text through an upgrade, so a program that compares it with a saved one sees no change.
+        let is_implied = |(shard, cursor)| marks.get(&shard) == Some(&Mark::before_eras(cursor));
+        if marks.values().all(|mark| mark.era.is_first()) && self.cursors().all(is_implied) {
+            return token::seal_unmarked(timeline, self, PURPOSE, &catalog.secret);
+        }
         token::seal_in(timeline, &marks, self, PURPOSE, &catalog.secret)
     }
 

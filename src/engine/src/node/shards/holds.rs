@@ -5,7 +5,7 @@
 //! A reader's stored position is never ahead of what it has handled, so a hold errs on the side of keeping records.
 
 use watertable_core::{
-    catalog::{Catalog, Consumer, ConsumerKey, ShardKey, ShardProgress, Table, Trigger},
+    catalog::{Catalog, Consumer, ConsumerKey, Member, ShardKey, ShardProgress, Table, Trigger},
     partition::DueTicket,
     stream::{Cursor, last_before},
 };
@@ -168,8 +168,9 @@ impl Holds<'_> {
             }
             None => return Ok(Some(unread(None))),
         };
-        // A running sink that reports nothing has long written what it read in a finished shard.
-        let has_margin = !position.is_done() || consumer.members.is_empty();
+        // A sink that has been running for a while, and reports no delay, has long written the old records that it has read.
+        let is_settled = |member: &Member| member.since_ms + SINK_MARGIN_MS < self.node.now_ms();
+        let has_margin = !consumer.members.values().any(is_settled);
         let margin_ms =
             self.stamp_before(end).await?.filter(|_| has_margin).map(|ms| ms.saturating_sub(SINK_MARGIN_MS));
         let Some(since_ms) = margin_ms.into_iter().chain(report.behind_since_ms).min() else {

@@ -18,30 +18,28 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Cursor;
-
 /// The generation of an era at the beginning of 2026. Sequence numbers then have 38 digits until 2054, so they fit into a number
 /// attribute.
-pub(super) const GENERATION_MIN: u32 = 10_000_000;
+pub(crate) const GENERATION_MIN: u32 = 10_000_000;
 /// A wrong clock raises generations no further. That leaves room for more eras within the 128 bits of a sequence number.
 const GENERATION_BY_CLOCK_MAX: u64 = 300_000_000;
 /// The beginning of 2026, ms since 1970.
-const ORIGIN_MS: u64 = 1_767_225_600_000;
+pub(crate) const ORIGIN_MS: u64 = 1_767_225_600_000;
 /// How long the clock takes to raise the generation by one, ms.
 const GENERATION_MS: u64 = 10_000;
 /// How many different tags there are.
-pub(super) const TAGS: u32 = 1000;
+pub(crate) const TAGS: u32 = 1000;
 /// How many eras without records are kept. Elections would otherwise add to the state of an idle partition without end.
-const EMPTY_ERAS_MAX: usize = 256;
+pub(crate) const EMPTY_ERAS_MAX: usize = 256;
 
 /// Names an era. The default is the era before format 18.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EraId {
     /// Rises with each era of a log, and with the clock.
-    pub(super) generation: u32,
+    pub(crate) generation: u32,
     /// The hundredth of a second within that step of the clock. It tells apart eras that two histories began at about the same
     /// time. Absent: unknown, because a sequence number in the form of version 0.1 has no room for it.
-    pub(super) tag: Option<u32>,
+    pub(crate) tag: Option<u32>,
 }
 
 impl EraId {
@@ -77,13 +75,6 @@ pub struct Mark {
     pub era: EraId,
 }
 
-impl Mark {
-    /// The mark of a position in a token that has no marks, and so was issued before format 18.
-    pub fn before_eras(cursor: Cursor) -> Self {
-        Self { index: cursor.last_index(), era: EraId::default() }
-    }
-}
-
 /// What a log says of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -97,7 +88,7 @@ pub enum Fate {
 
 /// An era and the index of its first entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Era {
+pub(crate) struct Era {
     first: u64,
     id: EraId,
 }
@@ -106,11 +97,11 @@ struct Era {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eras {
     /// Oldest first. The era before format 18 is not listed.
-    list: Arc<Vec<Era>>,
+    pub(crate) list: Arc<Vec<Era>>,
     /// Eras before this index may be forgotten.
     known_from: u64,
     /// The last entry whose era is known.
-    known_to: u64,
+    pub(crate) known_to: u64,
 }
 
 impl Eras {
@@ -207,7 +198,3 @@ impl Eras {
         Arc::make_mut(&mut self.list).retain(|era| era.id >= oldest_known || needed.contains(&era.id));
     }
 }
-
-#[cfg(test)]
-#[path = "era_test.rs"]
-mod tests;
