@@ -1,8 +1,9 @@
 //! Reads that do not ask for strong consistency: they see every acknowledged write, unless their table has local reads.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use watertable::client::NewTable;
 
 use crate::support::cluster::{Cluster, Node, run_in, until};

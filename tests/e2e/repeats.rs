@@ -1,9 +1,10 @@
 //! Writes that are sent again, as SDKs do if they get no answer: each is done once, even if the leader changes.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use watertable::client::NewTable;
 
 use crate::support::cluster::{Cluster, Node, until};

@@ -373,7 +373,7 @@ UNITS = [
     whole("packages", (*PACKAGE_INPUTS, "proto"), tags=(WAITS,)),
     *parts("deploy", ["files"], ["deploy", CONDA_VERSIONS], programs=("helm",)),
     *parts("deploy", ["pods"]),
-    *parts("triggers", ["snapshot", "addresses"]),
+    *parts("triggers", ["snapshot", "addresses", "failures", "templates"]),
     *parts("triggers", ["health"], ["deploy/alerts.yaml"]),
     *parts("triggers", ["certificates"], programs=("openssl",)),
     *parts("triggers", ["webhooks", "memory"], tags=(WAITS,)),

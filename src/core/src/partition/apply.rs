@@ -324,9 +324,10 @@ impl State {
             "the entry at {position} follows the seal"
         );
         self.now_ms = entry.now_ms;
-        match entry.body {
-            Body::Control(Control::Era(id)) => self.eras.begin(id, position.index),
-            _ => self.eras.extend_to(position.index),
+        if let Body::Control(Control::Era(id)) = entry.body {
+            self.eras.begin(id, position.index);
+        } else {
+            self.eras.extend_to(position.index);
         }
         self.locks = self.locks.strict_add_signed(entry.side_effects.locks);
         writes.extend(entry.side_effects.writes);

@@ -14,7 +14,10 @@ import { button, count, duration, el, moment, plural } from "./dom.js";
  * @param {ShardLag[]} shards
  */
 export function backlogText(shards) {
-    const oldestMillis = Math.max(0, ...shards.map(({ lagMillis, lagRecords }) => (lagRecords === 0 ? 0 : (lagMillis ?? 0))));
+    const oldestMillis = Math.max(
+        0,
+        ...shards.map(({ lagMillis, lagRecords }) => (lagRecords === 0 ? 0 : (lagMillis ?? 0))),
+    );
     if (oldestMillis === 0) {
         const isKnown = shards.every(({ lagMillis }) => lagMillis !== undefined);
         return isKnown ? "" : "It may have unread records: a shard did not respond.";
@@ -38,7 +41,8 @@ export function lossNotice({ lostMillis, droppedMillis, droppedRecords = 0 }, di
     return el(
         "div.notice.bad",
         { role: "alert", "data-key": "loss" },
-        lostMillis && el("p", "It has lost records: at ", moment(lostMillis), " they were trimmed before it read them."),
+        lostMillis &&
+            el("p", "It has lost records: at ", moment(lostMillis), " they were trimmed before it read them."),
         droppedMillis && el("p", dropped, moment(droppedMillis), "."),
         button("Dismiss the loss", dismiss, "small"),
     );

@@ -16,7 +16,14 @@ import { keyText } from "./value.js";
  */
 
 const PAGE = 100;
-const HEADS = ["Record", "Given up", "Why", { text: "Calls", class: "num" }, { text: "Error", class: "prose" }, "Actions"];
+const HEADS = [
+    "Record",
+    "Given up",
+    "Why",
+    { text: "Calls", class: "num" },
+    { text: "Error", class: "prose" },
+    "Actions",
+];
 const ORDER_WARNING =
     "The function may already have got newer changes of these items. Each record is marked as redriven. " +
     "If the function keeps a copy of the table, rewind the trigger to a snapshot instead.";
@@ -56,7 +63,8 @@ function openRedrive(triggerId, failureIds, onDone) {
  * @param {() => void} onDone
  */
 function openDismissal(triggerId, failureId, onDone) {
-    const text = "This deletes the record from the table of failures, so the function never gets it. It cannot be undone.";
+    const text =
+        "This deletes the record from the table of failures, so the function never gets it. It cannot be undone.";
     confirm("Dismiss the record", text, "Dismiss the record", async () => {
         await call("Triggers.DismissFailures", { triggerId, failureIds: [failureId] });
         onDone();
