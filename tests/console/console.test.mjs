@@ -222,7 +222,7 @@ test("a cluster that cannot write says so", async () => {
     const page = await stage.browser.open(`${stage.cluster.origins[0]}/console/`);
     await page.getByText("Healthy").waitFor();
     [1, 2].forEach((node) => stage.cluster.kill(node));
-    await page.getByText("nothing can be written").first().waitFor();
+    await page.getByText("nothing can be read or written").first().waitFor();
     await stage.browser.picture(page, "no-majority");
     [1, 2].forEach((node) => stage.cluster.restart(node));
     await page.getByText("Healthy: all 3 nodes answer.").waitFor();

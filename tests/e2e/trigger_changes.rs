@@ -76,16 +76,18 @@ async fn thousands_of_records_are_given_up_at_once() {
     let failures = create_failures(&client, &cluster, None).await;
     put_all(&client, &table, 50, 0..100).await;
     let function = Function::serve("/hook", |_| Reply::Status(500, String::new())).await;
-    let settings = TriggerSettings {
-        batch_size: Some(5000),
-        maximum_batching_window_millis: Some(10_000),
-        maximum_retry_attempts: Some(0),
-        // The function fails every call, which would count as an outage.
-        outage_millis: Some(0),
-        on_failure: Some(format!("table:{failures}")),
-        ..TriggerSettings::default()
-    };
-    let trigger = create(&client, &new(&table, &function.url, settings)).await;
+    // Only an event source mapping discards a batch as a whole.
+    let mapping = serde_json::json!({
+        "FunctionName": function.url,
+        "EventSourceArn": cluster.everywhere(&table).await.latest_stream_arn,
+        "StartingPosition": "TRIM_HORIZON",
+        "BatchSize": 5000,
+        "MaximumBatchingWindowInSeconds": 10,
+        "MaximumRetryAttempts": 0,
+        "DestinationConfig": {"OnFailure": {"Destination": format!("table:{failures}")}},
+    });
+    super::trigger_targets::mappings(&cluster, "POST", "", &mapping);
+    let trigger = client.list_triggers(Some(&table)).await.expect("a list").remove(0);
     until("all of them being kept", async || {
         let (mut count, mut behind) = (0, None);
         loop {

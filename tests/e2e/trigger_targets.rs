@@ -107,7 +107,7 @@ async fn large_records_go_in_calls_that_are_not_too_large() {
 }
 
 /// Calls Lambda's API of event source mappings, and returns the body of the response.
-fn mappings(cluster: &Cluster, method: &str, id: &str, body: &Value) -> Value {
+pub fn mappings(cluster: &Cluster, method: &str, id: &str, body: &Value) -> Value {
     let headers = "Content-Type: application/json\r\nX-Amz-Date: 20260101T000000Z\r\nAuthorization: AWS4-HMAC-SHA256 \
                    Credential=a/20260101/us-east-1/lambda/aws4_request, SignedHeaders=host, Signature=00\r\n";
     let line = format!("{method} /2015-03-31/event-source-mappings/{id} HTTP/1.1");

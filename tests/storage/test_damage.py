@@ -199,7 +199,7 @@ def test_the_last_node_with_items_keeps_them_and_passes_on_the_intact_tables(tmp
             last.wait(lambda: "more of free disk space" in last.attempt("cluster", "status").stdout)
         assert last.scan("kept", ConsistentRead=True) == KEPT
         until("the status calls the damage a problem", lambda: "some items may be unreadable" in last.health())
-        until("the status says so", lambda: "3 replicas, 1 alive: table bad cannot be written" in last.health())
+        until("the status says so", lambda: "3 replicas, 1 alive: table bad cannot be read or written" in last.health())
         assert "has lost its items of table bad" in last.health()
         assert "wait for their items" in run("recover", "--partition", 1, "--endpoint", last.address, code=2)
         if has_room:

@@ -44,7 +44,7 @@ def test_a_failing_trigger_is_named_until_its_function_works(node, table, hook):
 
 def test_a_trigger_whose_records_are_discarded_at_once_is_named(node, table, hook):
     hook.respond = fail_records
-    trigger = table.create_trigger(hook.url, "--retries", 0)
+    trigger = table.create_trigger(hook.url, "--retries", 0, "--on-failure", "none")
     table.put("anna")
     until("the metric is above 0", lambda: node.metric("trigger_failing_seconds", trigger=trigger.id))
     [warning] = node.warnings_about(trigger)
