@@ -97,13 +97,13 @@ def test_changes_keep_the_items(node, stack):
     changes = {"NEW_IMAGE": "KEYS_ONLY", "expires": "ends", "blue": "red"}
     changes |= {"BillingMode: PAY_PER_REQUEST": provisioned, "Type: ALL}": f"Type: ALL}}\n          {provisioned}"}
     stack.write(changes)
-    assert len(stack.apply()) == 8
+    assert len(stack.apply()) == 6
     table = node.describe(stack.table)
     assert [it["EventSourceArn"] for it in stack.mappings()] == [table["LatestStreamArn"]]
     assert table["GlobalSecondaryIndexes"][0]["ProvisionedThroughput"]["WriteCapacityUnits"] == 3
     stack.write(changes | {"by_kind": "renamed", "Type: DynamoDB": "Type: Api"})
     expected = ["delete index by_kind of T", "create index renamed of T", "delete the former trigger MailerChanges"]
-    assert stack.apply() == expected
+    assert stack.apply("--yes") == expected
     assert (stack.apply(), stack.mappings()) == ([], [])
     assert node.scan(stack.table, IndexName="renamed") == items("a", kind="x")
 

@@ -67,7 +67,7 @@ def test_a_poison_record_is_discarded_after_an_outage(table, hook):
 
 
 def test_an_outage_that_lasts_too_long_uses_up_retries(table, hook):
-    hook.respond_with(504)
+    hook.respond_with(500)
     trigger = table.create_trigger(hook.url, "--retries", 0, "--outage", "1s", *failure_table())
     table.put("anna")
     trigger.wait_for_failures(1)
@@ -100,7 +100,7 @@ def test_an_outage_of_more_than_a_day_is_refused(node, table, hook):
 
 
 def test_a_mapping_counts_every_failure(table, hook):
-    hook.respond_with(504)
+    hook.respond_with(500)
     destination = {"OnFailure": {"Destination": f"{hook.origin}/failures"}}
     create_mapping(table, hook.url, MaximumRetryAttempts=2, DestinationConfig=destination)
     table.put("anna")
