@@ -124,7 +124,8 @@ fn risk(trigger: &Trigger, retention_ms: u64, has_stream: bool) -> Option<Findin
 
 /// The state of a reader that is far behind. `backlog_ms`: how long its unread records are kept.
 fn at_risk(lag_ms: u64, backlog_ms: u64) -> String {
-    let (lag, kept) = (time::short_duration(lag_ms), time::format_ms(backlog_ms));
+    let lag = time::short_duration(lag_ms);
+    let kept = time::format_ms(backlog_ms);
     format!("is at risk: it is {lag} behind, and its unread records are kept for {kept}")
 }
 
@@ -150,7 +151,8 @@ fn trigger_loss(trigger: &Trigger) -> Option<Finding> {
     let is_trimmed = trigger.lost_millis.is_some() || trigger.shards.iter().any(|shard| shard.gap);
     let trimmed = is_trimmed.then(|| "has lost records: they were trimmed".to_owned());
     let dropped = trigger.dropped_millis.map(|last_ms| {
-        let (count, last) = (trigger.dropped_records, time::format_rfc3339(last_ms));
+        let count = trigger.dropped_records;
+        let last = time::format_rfc3339(last_ms);
         format!("has given up records, and keeps them nowhere: {count}, the last at {last}")
     });
     let losses: Vec<String> = trimmed.into_iter().chain(dropped).collect();

@@ -28,12 +28,13 @@ pub(in crate::cli) struct Dismissal {
 }
 
 pub(super) async fn list(output: Output, client: &Client, id: &str) -> Result<(), Error> {
-    let (mut behind, mut found) = (None, Vec::new());
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
-        let (page, last) = client.list_failures(id, PAGE, behind).await?;
+        let (page, last) = client.list_failures(id, PAGE, after).await?;
         found.extend(page);
         match last {
-            Some(_) => behind = last,
+            Some(_) => after = last,
             None => break,
         }
     }
@@ -78,16 +79,19 @@ pub(super) async fn redrive(
     selected: &[String],
 ) -> Result<(), Error> {
     let bar = progress(output, 0, "{spinner} {pos} records delivered {msg}");
-    let (mut delivered, mut failed, mut error, mut behind) = (0, 0, None, None);
+    let mut delivered = 0;
+    let mut failed = 0;
+    let mut error = None;
+    let mut after = None;
     loop {
-        let page = client.redrive_records(id, selected, PAGE, behind).await?;
+        let page = client.redrive_records(id, selected, PAGE, after).await?;
         delivered += page.redriven;
         failed += page.failed;
         error = error.or(page.error);
         bar.set_position(delivered.into());
         bar.set_message(format!("({failed} failed again)"));
         match page.last_failure_id {
-            last @ Some(_) => behind = last,
+            last @ Some(_) => after = last,
             None => break,
         }
     }
@@ -136,7 +140,7 @@ async fn dismiss_loss(output: Output, client: &Client, id: &str) -> Result<(), E
     let trigger = client.dismiss_trigger_loss(id).await?;
     if trigger.shards.iter().any(|shard| shard.gap) {
         let why =
-            "the trigger is still behind the oldest record: resume or rewind it, and then dismiss the loss";
+            "the trigger is still after the oldest record: resume or rewind it, and then dismiss the loss";
         return Err(Error::Negative(why.to_owned()));
     }
     let rest = if trigger.has_failures == Some(true) { "; its failed records stay" } else { "" };
@@ -147,13 +151,14 @@ async fn dismiss_loss(output: Output, client: &Client, id: &str) -> Result<(), E
 }
 
 async fn all_ids(client: &Client, id: &str) -> Result<Vec<String>, Error> {
-    let (mut ids, mut behind) = (Vec::new(), None);
+    let mut ids = Vec::new();
+    let mut after = None;
     loop {
-        let (page, last) = client.list_failures(id, PAGE, behind).await?;
+        let (page, last) = client.list_failures(id, PAGE, after).await?;
         ids.extend(page.into_iter().map(|failed| failed.failure_id));
         if last.is_none() {
             return Ok(ids);
         }
-        behind = last;
+        after = last;
     }
 }
