@@ -31,11 +31,25 @@ IN_USE = "ResourceInUseException"
 SERIALIZATION = "SerializationException"
 CONDITION_FAILED = "ConditionalCheckFailedException"
 DEADLINE_SECONDS = 20
+# The node tries for some seconds itself, so these attempts last for minutes. The limit only ends a test that hangs.
+OUTAGE_ATTEMPTS_MAX = 200
+OUTAGE_PAUSE_SECONDS = 0.5
+
+
+def is_outage(message):
+    """Whether an error says only that the cluster cannot serve now, as during an election or while its disks are slow."""
+    return (message or "").startswith(("unavailable: ", "unknown: "))
+
+
+def pause_after_outage(response, attempts, **_):
+    """Botocore's hook `needs-retry`: the seconds until the next attempt, or None for no attempt."""
+    message = response and response[1].get("Error", {}).get("Message")
+    return OUTAGE_PAUSE_SECONDS if is_outage(message) and attempts < OUTAGE_ATTEMPTS_MAX else None
 
 
 def client(service="dynamodb", endpoint=None, attempts=1):
-    """A client that sends what it is given: botocore's own checks are off, and by default nothing is tried twice."""
-    return boto3.client(
+    """A client that sends what it is given: botocore's own checks are off, and by default only outages are retried."""
+    made = boto3.client(
         service,
         endpoint_url=endpoint or ENDPOINTS[0],
         region_name=REGION,
@@ -48,6 +62,8 @@ def client(service="dynamodb", endpoint=None, attempts=1):
             read_timeout=30,
         ),
     )
+    made.meta.events.register("needs-retry", pause_after_outage)
+    return made
 
 
 def unique():

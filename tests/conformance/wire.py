@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import time
 import urllib.parse
 import zlib
 from dataclasses import dataclass
@@ -10,7 +11,16 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from dynamo import ACCESS_KEY, ENDPOINTS, REGION, SECRET_KEY, on_wire
+from dynamo import (
+    ACCESS_KEY,
+    ENDPOINTS,
+    OUTAGE_ATTEMPTS_MAX,
+    OUTAGE_PAUSE_SECONDS,
+    REGION,
+    SECRET_KEY,
+    is_outage,
+    on_wire,
+)
 
 TABLES = "DynamoDB_20120810."
 STREAMS = "DynamoDBStreams_20120810."
@@ -84,7 +94,12 @@ def call(operation, body, headers=None, signed=True, connection=None, path="/", 
     all_headers = {name: value for name, value in all_headers.items() if value is not None}
     if signed:
         all_headers = sign("POST", path, body, all_headers)
-    return send("POST", path, body, all_headers, connection, chunked)
+    for _ in range(OUTAGE_ATTEMPTS_MAX):
+        answer = send("POST", path, body, all_headers, connection, chunked)
+        if not (answer.body.startswith(b'{"__type"') and is_outage(answer.message)):
+            break
+        time.sleep(OUTAGE_PAUSE_SECONDS)
+    return answer
 
 
 def crc32(body):

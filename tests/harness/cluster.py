@@ -4,7 +4,7 @@ import itertools
 import pathlib
 import threading
 
-from harness.nodes import Failure, Node
+from harness.nodes import LOG_TAIL_LINES, Failure, Node
 
 DOWN_SECONDS = 2
 FLAGS = [
@@ -35,6 +35,12 @@ class Cluster:
 
     def endpoints(self):
         return [node.url for node in self.nodes]
+
+    def warnings(self):
+        """The last warnings and errors in the nodes' logs, in the order of their times."""
+        lines = [line for node in self.nodes for line in node.log().splitlines()]
+        warnings = [line for line in lines if " WARN " in line or " ERROR " in line]
+        return "\n".join(sorted(warnings)[-LOG_TAIL_LINES:])
 
     def logs_of_ended_nodes(self):
         return "\n".join(node.log_tail() for node in self.nodes if node.has_ended_by_itself())

@@ -67,6 +67,8 @@ class Executor:
         except Failure as failure:
             self.close()
             return Result(passed=False, output=str(failure))
+        if not result.passed:
+            result.fail(f"the last warnings of the nodes:\n{self.cluster.warnings()}")
         if logs := self.cluster.logs_of_ended_nodes():
             result.fail(f"a node ended by itself:\n{logs}")
             # The next unit gets new nodes, so that it does not fail for this one.
