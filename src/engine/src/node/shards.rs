@@ -3,6 +3,7 @@
 pub(super) mod backlog;
 pub(super) mod copy;
 pub(super) mod coverage;
+mod cuts;
 pub(super) mod entry_cache;
 mod flushes;
 pub(super) mod follow;

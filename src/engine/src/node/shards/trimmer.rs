@@ -1,4 +1,4 @@
-//! Retention: leaders move the trim horizon with an entry in the log; every node then cuts its logs there.
+//! Retention: leaders move the trim horizon with an entry in the log; every node then cuts its logs there (`cuts`).
 //!
 //! A log without a stream is kept only for replicas that fall behind for a moment, and for repeated calls
 //! ([`NO_STREAM_RETENTION_MS`]). A log with a stream is kept for the table's retention, and a little longer if the table has
@@ -17,7 +17,7 @@
 //! While the clock of this machine has jumped and may be right (`time`), horizons do not move. Nor do those of streams
 //! while this node cannot tell whether their retention was raised ([`CatalogCheck`]).
 
-use std::{collections::BTreeMap, io, ops::RangeInclusive, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, io, ops::RangeInclusive, time::Duration};
 
 use futures::{FutureExt, StreamExt};
 use tokio::{
@@ -28,7 +28,7 @@ use watertable_core::{
     catalog::{BacklogLimit, Stream},
     model::{
         format,
-        id::{GroupId, NodeId, Position},
+        id::GroupId,
         limits::{RETENTION_MS, TRIM_DELAY_MS_MAX},
     },
     partition::{
@@ -38,10 +38,11 @@ use watertable_core::{
     stream::{CLOCK_OFFSET_MS_MAX, LogSamples, cutoff, last_before},
 };
 use watertable_log::Log;
-use watertable_raft::{PartitionState, Status};
+use watertable_raft::PartitionState;
 
 use super::{
-    flushes::{Cut, Flushes},
+    cuts::{Followers, cut},
+    flushes::Flushes,
     holds::Holds,
     offload::{self, offload},
     reader::time_of,
@@ -56,8 +57,6 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many horizons are moved at once.
 const MOVES_MAX: usize = 16;
-/// How long the log is kept for a follower that makes no progress; after that it will need a snapshot.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a log without a stream is kept, milliseconds.
 const NO_STREAM_RETENTION_MS: u64 = RecentCalls::RETENTION_MS;
 /// A log without a stream is trimmed by at least this many entries, unless it pins segments: the trim is an entry itself.
@@ -112,7 +111,7 @@ pub(crate) async fn run(node: Node) {
         backlog_limits.retain(|group, _| runs(group));
         checks.retain(runs);
         quiet_checks.retain(runs);
-        followers.progress.retain(|(group, _), _| runs(group));
+        followers.retain(runs);
         let mut moves = Vec::new();
         for replica in &replicas {
             let group = replica.group.id();
@@ -620,97 +619,13 @@ pub(super) fn last_entry(
     Ok(None)
 }
 
-/// On every replica: cuts the log at the trim horizon.
-async fn cut(node: &Node, followers: &mut Followers, flushes: &mut Flushes) {
-    let cuts: Vec<_> = node
-        .replicas()
-        .into_iter()
-        .filter_map(|replica| {
-            let (trimmed, applied) = {
-                let published = replica.state.borrow();
-                (published.cut_index()?, published.applied?.index)
-            };
-            let floor = node.shared.log.state(replica.group.id()).and_then(|state| state.floor);
-            let is_full = node.shared.log.is_full();
-            let is_held = replica.snapshots_in_transfer.load(Ordering::Acquire) > 0
-                || (replica.group.is_sending_snapshot() && !is_full);
-            let slowest = if is_held || is_full || !replica.is_serving() {
-                followers.forget(replica.group.id());
-                u64::MAX
-            } else {
-                let is_alive = |other| other != node.id() && node.shared.peers.is_alive(other);
-                followers.slowest(replica.group.id(), &replica.group.status(), is_alive)
-            };
-            let target = trimmed.min(applied).min(slowest);
-            (!is_held && floor.is_none_or(|floor| floor.index < target)).then(|| Cut {
-                retention: Duration::from_millis(log_retention_ms(node, &replica)),
-                replica,
-                index: target,
-            })
-        })
-        .collect();
-    for Cut { replica, index, .. } in flushes.permit(node, cuts).await {
-        let group = replica.group.id();
-        match node.shared.log.term_of(group, index) {
-            Ok(Some(term)) => {
-                replica.group.set_floor(Position::new(term, index)).await;
-                tracing::debug!(group = group.0, index, "cut the log");
-            }
-            Ok(None) => {}
-            Err(error) => tracing::warn!(group = group.0, %error, "could not trim the log"),
-        }
-    }
-}
-
-/// The last index each follower has, and since when it has not moved.
-#[derive(Default)]
-struct Followers {
-    progress: BTreeMap<(GroupId, NodeId), (u64, Instant)>,
-}
-
-impl Followers {
-    /// On the leader: the index of the slowest live follower that makes progress; cutting beyond it would cost a
-    /// snapshot. A follower that is stalled does not hold up their logs: its disk may be full, and
-    /// stay so.
-    fn slowest(&mut self, group: GroupId, status: &Status, is_alive: impl Fn(NodeId) -> bool) -> u64 {
-        let progressing = |(follower, matched): (&NodeId, &Option<u64>)| {
-            let matched = matched.unwrap_or(0);
-            let (index, since) = self.progress.entry((group, *follower)).or_insert((matched, Instant::now()));
-            if *index != matched || Some(matched) == status.last_index {
-                (*index, *since) = (matched, Instant::now());
-            }
-            (is_alive(*follower) && since.elapsed() < STALL_TIMEOUT).then_some(matched)
-        };
-        status.matched.iter().filter_map(progressing).min().unwrap_or(u64::MAX)
-    }
-
-    /// Restarts the time for all followers of a group: a snapshot is being sent, or no follower is waited for now.
-    fn forget(&mut self, group: GroupId) {
-        self.progress.extract_if((group, NodeId(0))..=(group, NodeId(u64::MAX)), |_, _| true).for_each(drop);
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use watertable_core::model::id::Position;
+
     use super::*;
 
     const GROUP: GroupId = GroupId(7);
-
-    fn status(matched: [(u64, u64); 2]) -> Status {
-        Status {
-            role: watertable_raft::Role::Leader,
-            term: 1,
-            saved_term: 1,
-            leader: Some(NodeId(1)),
-            last_index: Some(100),
-            applied: None,
-            voters: Default::default(),
-            majorities: Vec::new(),
-            matched: matched.map(|(node, index)| (NodeId(node), Some(index))).into(),
-            backlogged: Default::default(),
-            damaged: Default::default(),
-        }
-    }
 
     #[test]
     fn the_longest_retention_is_exceeded_by_less_than_four_hours() {
@@ -785,20 +700,5 @@ mod tests {
         assert!(checks.begin(GROUP, RETENTION_MS));
         tokio::time::advance(RETRY_DELAY).await;
         assert!(!checks.begin(GROUP, RETENTION_MS));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_log_waits_for_progressing_followers_and_for_the_receiver_of_a_snapshot() {
-        let mut followers = Followers::default();
-        let mut slowest = |at: u64| followers.slowest(GROUP, &status([(2, 100), (3, at)]), |_| true);
-        assert_eq!(slowest(40), 40);
-        tokio::time::advance(STALL_TIMEOUT / 2).await;
-        assert_eq!(slowest(41), 41, "it makes progress");
-        tokio::time::advance(STALL_TIMEOUT).await;
-        assert_eq!(slowest(41), 100, "it is stalled: it will need a snapshot");
-        // It receives a snapshot, however long that takes; then its time starts anew.
-        followers.forget(GROUP);
-        assert_eq!(followers.slowest(GROUP, &status([(2, 100), (3, 41)]), |_| true), 41);
-        assert_eq!(followers.slowest(GROUP, &status([(2, 100), (3, 41)]), |node| node != NodeId(3)), 100);
     }
 }
