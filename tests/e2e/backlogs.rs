@@ -69,6 +69,16 @@ impl Behind {
         self.client.update_trigger(&change).await.expect("it is resumed");
     }
 
+    async fn until_the_backlogs_are_trimmed(&self) {
+        until("all unread records being trimmed", async || {
+            let shards = self.client.trigger(&self.trigger_id).await.ok()?.shards;
+            let consumer = self.client.consumer(&self.table.name, "index").await.ok()?;
+            (shards.iter().all(|shard| shard.gap && shard.lag_millis == Some(0)) && consumer.lag_millis == 0)
+                .then_some(())
+        })
+        .await;
+    }
+
     fn read(&self, consumer: &str) -> (i32, usize) {
         let (code, said) = command(&self.cluster, &format!("consumer read users {consumer} --until-idle"));
         (code, said.matches("INSERT").count() + said.matches("MODIFY").count())
@@ -98,13 +108,7 @@ async fn unread_records_outlive_the_retention_and_a_restart_only_for_their_reade
 #[tokio::test]
 async fn a_loss_after_the_backlog_stays_in_the_status_until_it_is_dismissed() {
     let behind = Behind::begin(SECOND, 2 * SECOND).await;
-    until("all unread records being trimmed", async || {
-        let shards = behind.client.trigger(&behind.trigger_id).await.ok()?.shards;
-        let consumer = behind.client.consumer(&behind.table.name, "index").await.ok()?;
-        (shards.iter().all(|shard| shard.gap && shard.lag_millis == Some(0)) && consumer.lag_millis == 0)
-            .then_some(())
-    })
-    .await;
+    behind.until_the_backlogs_are_trimmed().await;
     assert_eq!(behind.read("index"), (1, 0), "it reports the gap");
     assert_eq!(behind.read("index"), (0, 0));
     expect(&behind.cluster, "trigger rewind mailer --to latest", 0, "");
@@ -118,6 +122,42 @@ async fn a_loss_after_the_backlog_stays_in_the_status_until_it_is_dismissed() {
     expect(&behind.cluster, "trigger dismiss mailer", 0, "no loss");
     expect(&behind.cluster, "consumer dismiss users index", 0, "no loss");
     assert!(!status().contains("lost records"), "{}", status());
+}
+
+#[tokio::test]
+async fn a_rewind_to_a_snapshot_keeps_the_loss() {
+    let behind = Behind::begin(SECOND, 2 * SECOND).await;
+    behind.until_the_backlogs_are_trimmed().await;
+    expect(&behind.cluster, "consumer rewind users index --to snapshot --yes", 0, "moved");
+    expect(&behind.cluster, "consumer list", 0, "lost records at");
+}
+
+#[tokio::test]
+async fn the_losses_of_a_deleted_table_outlive_its_stream() {
+    let behind = Behind::begin(SECOND, 2 * SECOND).await;
+    let (cluster, client) = (&behind.cluster, &behind.client);
+    expect(cluster, "table delete users --yes", 0, "");
+    let has_no_stream = async || client.list_streams(None).await.ok()?.is_empty().then_some(());
+    until("the stream being removed", has_no_stream).await;
+    let is_lost = async || client.trigger(&behind.trigger_id).await.ok()?.lost_millis;
+    until("the trigger showing its loss", is_lost).await;
+    create_table(client, cluster, "users", 1).await;
+    let status = command(cluster, "cluster status").1;
+    assert!(status.contains("Trigger mailer of table users has lost records"), "{status}");
+    assert!(status.contains("Consumer index of table users has lost records"), "{status}");
+
+    expect(cluster, "trigger dismiss mailer", 0, "no loss");
+    expect(cluster, "consumer dismiss users index", 0, "no loss");
+    let is_gone = async || client.list_triggers(None).await.ok()?.is_empty().then_some(());
+    until("the deleted table being forgotten", is_gone).await;
+}
+
+#[tokio::test]
+async fn a_limit_is_refused_if_another_table_has_the_name_of_its_failure_table() {
+    let behind = Behind::begin(HOUR, HOUR).await;
+    create_table(&behind.client, &behind.cluster, "users-trigger-failures", 1).await;
+    let (code, said) = command(&behind.cluster, "trigger update mailer --retries 2");
+    assert!(code != 0 && said.contains("must have the partition key TriggerId"), "{said}");
 }
 
 #[tokio::test]

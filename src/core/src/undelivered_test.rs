@@ -141,6 +141,7 @@ impl Scene {
             sink_retry_count: None,
             lost_ms: None,
             filters: None,
+            wants_all_attributes: false,
         };
         self.readers.consumers.entry(CONSUMER.to_owned()).or_insert(consumer)
     }

@@ -60,6 +60,12 @@ impl Catalog {
             || self.consumers.keys().any(|(of, _)| *of == table)
     }
 
+    /// Whether a trigger or a consumer of a table has a loss that the user has not dismissed.
+    pub(super) fn has_reader_with_loss(&self, table: TableId) -> bool {
+        self.triggers.values().any(|trigger| trigger.table == table && trigger.has_loss())
+            || self.consumers.iter().any(|((of, _), consumer)| *of == table && consumer.lost_ms.is_some())
+    }
+
     /// Stops keeping a table's records from before a time for its readers.
     pub(super) fn shed_backlog(&mut self, table: TableId, before_ms: u64) {
         if let Some(table) = self.tables.get_mut(&table) {

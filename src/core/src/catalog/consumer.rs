@@ -66,6 +66,9 @@ pub struct Consumer {
     /// The patterns of the records that it is to get; none: all records. Absent: no member has joined since format 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filters: Option<Vec<String>>,
+    /// Whether its last program got all attributes. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_all_attributes: bool,
 }
 
 /// What a sink says of itself. It acknowledges records before it has written them.
@@ -232,6 +235,9 @@ pub struct Join {
     /// The patterns of the records that the member gets. Absent: it reads no record, or the format is older than 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filters: Option<Vec<String>>,
+    /// Whether the member gets only some attributes. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_projection: bool,
 }
 
 /// A member's progress in a shard.
@@ -505,6 +511,17 @@ impl Catalog {
         self.table(table).or_else(|| self.tables.values().find(has_more))
     }
 
+    /// The table whose consumer a user means: the present one of this name, or else the last deleted one that still has the
+    /// consumer, with unread records or a loss.
+    pub fn table_with_consumer(&self, table: &TableName, consumer: &str) -> Option<&Table> {
+        let has_it = |it: &&Table| {
+            let consumer = self.consumers.get(&(it.id, consumer.to_owned()));
+            consumer.is_some_and(|consumer| !consumer.has_ended(it) || consumer.lost_ms.is_some())
+        };
+        let namesakes = || self.tables.values().filter(|it| it.name == *table).filter(has_it);
+        self.table(table).filter(has_it).or_else(|| namesakes().max_by_key(|it| it.deleted_ms))
+    }
+
     fn no_consumer(&self, key: &ConsumerKey) -> Refusal {
         let (table, name) = key;
         let table = self.tables.get(table).map(|table| table.name.to_string()).unwrap_or_default();
@@ -525,6 +542,7 @@ impl Catalog {
             is_exclusive,
             is_guest,
             filters,
+            has_projection,
         } = join;
         let id = self.table_read_by(&table, &name).ok_or_else(|| Refusal::NoTable(table.clone()))?.id;
         let key = (id, name);
@@ -549,6 +567,7 @@ impl Catalog {
                 sink_retry_count: None,
                 lost_ms: None,
                 filters: None,
+                wants_all_attributes: false,
             };
             self.consumers.insert(key.clone(), new);
         }
@@ -561,6 +580,13 @@ impl Catalog {
                 "this filter is not that of consumer {name}, so it would acknowledge records that nobody has seen. To look at \
                  records, use `watertable stream tail {table} --filter`. To change what the consumer gets, use `watertable \
                  consumer filter {table} {name}`"
+            )));
+        }
+        if is_guest && has_projection && consumer.wants_all_attributes {
+            let (_, name) = &key;
+            return Err(Refusal::Invalid(format!(
+                "the programs of consumer {name} get all attributes, so this projection would acknowledge some that nobody has \
+                 seen. To look at records, use `watertable stream tail {table}`"
             )));
         }
         if is_exclusive && consumer.members.contains_key(&member) {
@@ -596,7 +622,11 @@ impl Catalog {
             consumer.streams = streams.unwrap_or(consumer.streams);
         }
         // From now on, the consumer is to get what this member gets.
-        if is_exclusive || !exists || (filters.is_some() && !is_guest) {
+        let is_program = filters.is_some() && !is_guest;
+        if is_program {
+            consumer.wants_all_attributes = !has_projection;
+        }
+        if is_exclusive || !exists || is_program {
             consumer.filters = filters;
         }
         consumer.transactions |= transactions;

@@ -64,6 +64,7 @@ fn joining(member: u64, start: ConsumerStart) -> Join {
         is_exclusive: false,
         is_guest: false,
         filters: None,
+        has_projection: false,
         table: name(),
         name: key().1,
         member,
@@ -308,4 +309,64 @@ fn a_program_widens_the_filter_of_its_consumer_and_a_look_does_not() {
     assert!(!admits(2, Some(&["a"]), true), "the consumer's filter is not known");
     assert!(admits(3, Some(&["a"]), false) && admits(4, Some(&[]), true) && admits(5, Some(&["a"]), true));
     assert!(admits(6, Some(&[]), false) && !admits(7, Some(&["a"]), true));
+}
+
+#[test]
+fn a_look_with_a_projection_is_refused_if_a_program_gets_all_attributes() {
+    let (mut catalog, _) = with_stream(1);
+    let mut admits = |member, has_projection, is_guest| {
+        let reading = joining(member, ConsumerStart::TrimHorizon);
+        let join = Join { filters: Some(Vec::new()), has_projection, is_guest, ..reading };
+        matches!(change(&mut catalog, ConsumerCommand::Join(Box::new(join))), Outcome::Joined { .. })
+    };
+    assert!(admits(1, false, true) && admits(2, true, true), "no program reads it");
+    assert!(admits(3, false, false) && !admits(4, true, true) && admits(5, false, true));
+    assert!(admits(6, true, false) && admits(7, true, true));
+}
+
+/// The catalog of [`with_stream`] after its table was deleted while the consumer had unread records.
+fn with_deleted_table() -> Catalog {
+    let (mut catalog, stream_ms) = with_stream(1);
+    catalog.format = format::NEWEST;
+    join(&mut catalog, 1);
+    leave(&mut catalog, 1);
+    catalog.apply(Command::DeleteTable { name: name(), now_ms: 300 });
+    report(&mut catalog, 1, &[(stream_ms, 1, Some(9))]);
+    assert!(catalog.table(&name()).is_none());
+    catalog
+}
+
+#[test]
+fn the_loss_of_a_deleted_table_stays_until_it_is_dismissed() {
+    let mut catalog = with_deleted_table();
+    let streams = catalog.tables.values_mut().flat_map(|table| &mut table.streams);
+    streams.flat_map(|stream| stream.shards.values_mut()).for_each(|shard| shard.trimmed = true);
+    catalog.apply(Command::Reap { now_ms: 5000 });
+    assert_eq!(consumer(&catalog).lost_ms, Some(5000));
+    assert!(catalog.table_with_consumer(&name(), "search").is_some_and(|table| table.streams.is_empty()));
+    assert!(!catalog.needs_reaping(6000));
+
+    change(&mut catalog, ConsumerCommand::DismissLoss { key: key() });
+    assert!(catalog.needs_reaping(6000));
+    catalog.apply(Command::Reap { now_ms: 6000 });
+    assert!(catalog.tables.is_empty() && catalog.consumers.is_empty() && catalog.partitions.is_empty());
+}
+
+#[test]
+fn a_new_table_of_the_same_name_does_not_hide_the_consumer_of_a_deleted_one() {
+    let mut catalog = with_deleted_table();
+    catalog.apply(Command::CreateTable {
+        name: name(),
+        key_schema: catalog.tables[&TableId(1)].key_schema.clone(),
+        partitions: 1,
+        stream: Some(StreamViewType::KeysOnly),
+        retention_ms: 1000,
+        options: Options::default(),
+        now_ms: 400,
+    });
+    let new = catalog.table(&name()).expect("it exists").id;
+    let meant = |catalog: &Catalog| catalog.table_with_consumer(&name(), "search").map(|table| table.id);
+    assert_eq!(meant(&catalog), Some(TableId(1)));
+    assert_eq!(join(&mut catalog, 2), Outcome::Joined { table: new, created: true });
+    assert_eq!(meant(&catalog), Some(new));
 }

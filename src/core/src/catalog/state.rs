@@ -579,9 +579,15 @@ impl Catalog {
         Ok(Outcome::Table(id))
     }
 
-    /// Forgets a table, unless its history still needs its partitions.
+    /// Whether a table must stay even without streams: its history needs its partitions, or its readers have losses to show.
+    pub(super) fn is_needed(&self, table: &Table) -> bool {
+        let shows_losses = self.format >= format::BACKLOGS && table.deleted_ms.is_some();
+        table.archiving.history.is_some() || (shows_losses && self.has_reader_with_loss(table.id))
+    }
+
+    /// Forgets a table, unless it [is needed](Self::is_needed).
     pub(super) fn forget_table(&mut self, id: TableId) {
-        if self.tables.get(&id).is_some_and(|table| table.archiving.history.is_some()) {
+        if self.tables.get(&id).is_some_and(|table| self.is_needed(table)) {
             return;
         }
         if let Some(table) = self.tables.remove(&id) {

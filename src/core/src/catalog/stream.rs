@@ -427,6 +427,14 @@ impl Catalog {
         }
     }
 
+    /// Whether [`Command::Reap`](super::Command::Reap) may find something to remove.
+    pub fn needs_reaping(&self, now_ms: u64) -> bool {
+        self.tables.values().any(|table| {
+            let is_spent = table.deleted_ms.is_some() && table.streams.is_empty() && !self.is_needed(table);
+            is_spent || table.streams.iter().any(|stream| stream.has_outlived(table.retention_ms, now_ms))
+        })
+    }
+
     /// Removes streams that ended longer ago than the retention and whose last record is trimmed; until then, leaders
     /// need it to close its shards. Removes deleted tables with their last stream. A partition that never had a
     /// leader has no records.

@@ -127,6 +127,7 @@ fn an_empty_replacement_begins_a_timeline_and_numbers_above_its_forks() {
 fn join_at(catalog: &mut Catalog, index: u64) {
     catalog.apply(Command::Consumer(ConsumerCommand::Join(Box::new(Join {
         filters: None,
+        has_projection: false,
         table: name(),
         name: "reader".to_owned(),
         member: 1,

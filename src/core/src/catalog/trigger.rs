@@ -389,9 +389,14 @@ impl Trigger {
     ///
     /// A limit on retries or age implies a failure table, because nobody sets such a limit in order to lose records.
     pub fn destination(&self, table: &TableName) -> Option<Destination> {
-        let is_implied = self.settings.has_limit() && !self.settings.drops && !self.is_mapping();
+        Self::destination_by(&self.settings, table, self.is_mapping())
+    }
+
+    /// The [destination](Self::destination) of a trigger with these settings.
+    pub fn destination_by(settings: &Settings, table: &TableName, is_mapping: bool) -> Option<Destination> {
+        let is_implied = settings.has_limit() && !settings.drops && !is_mapping;
         let implied = || is_implied.then(|| Destination::Table(Self::implied_failure_table(table)));
-        self.settings.on_failure.clone().or_else(implied)
+        settings.on_failure.clone().or_else(implied)
     }
 
     /// The failure table of those triggers of a table that name none.

@@ -129,11 +129,9 @@ async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
         tracing::debug!(%error, "could not add replicas; retrying");
     }
     let now_ms = node.certain_ms();
-    let has_expired = catalog
-        .tables
-        .values()
-        .any(|table| table.streams.iter().any(|stream| stream.has_outlived(table.retention_ms, now_ms)));
-    if has_expired && let Err(error) = node.command(Command::Reap { now_ms }).await {
+    if catalog.needs_reaping(now_ms)
+        && let Err(error) = node.command(Command::Reap { now_ms }).await
+    {
         tracing::debug!(%error, "could not delete expired streams; retrying");
     }
     let retirements = catalog.retirements(now_ms);

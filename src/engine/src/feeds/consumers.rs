@@ -141,7 +141,8 @@ impl Feeds {
     pub(crate) async fn consumer(&self, table: &TableName, name: &str) -> Result<(Consumer, Table), Error> {
         let missing = || format!("Requested resource not found: Table {table} has no consumer {name}");
         let lookup = self.node.look_up(|catalog| {
-            let source = catalog.table_read_by(table, name).ok_or_else(Error::no_table)?;
+            let source = catalog.table_with_consumer(table, name).or_else(|| catalog.table(table));
+            let source = source.ok_or_else(Error::no_table)?;
             let found = catalog.consumers.get(&(source.id, name.to_owned()));
             found.map(|found| (found.clone(), source.clone())).ok_or_else(|| Error::NotFound(missing()))
         });
@@ -244,6 +245,9 @@ impl Feeds {
     ) -> Result<(), Error> {
         self.node.catch_up().await?;
         let (consumer, table) = self.consumer(table, name).await?;
+        if table.deleted_ms.is_some() {
+            return Err(Error::no_table()); // a new table may have its name
+        }
         let (streams, ..) = find_streams(&self.node.catalog(), &table.name, None)?;
         let is_earlier = |shard: &ShardKey| shard.stream_ms < streams.first_ms();
         if start != StartingPosition::Latest && consumer.readable_shards(&table).iter().any(is_earlier) {
@@ -269,6 +273,7 @@ impl Feeds {
             is_exclusive: false,
             is_guest: false,
             filters: None,
+            has_projection: false,
         };
         self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
         let leave =
@@ -354,6 +359,7 @@ impl Feeds {
             is_exclusive: options.is_exclusive,
             is_guest: options.is_guest && reads,
             filters: reads.then(|| canonical(&options.patterns)),
+            has_projection: options.projection.is_some() && reads,
         };
         let outcome = self.node.command(Command::Consumer(ConsumerCommand::Join(Box::new(join)))).await?;
         let Outcome::Joined { table, created } = outcome else {

@@ -149,7 +149,6 @@ impl Feeds {
                 has_finished |= self.finish(shard, Command::Trigger(finish)).await;
             }
         }
-        // The trigger is removed with the table's last record, and cannot show its loss afterwards.
         if has_records && table.deleted_ms.is_some() {
             tracing::warn!(trigger = %id, "a paused trigger of a deleted table has records left: resume it before they expire");
         }

@@ -171,7 +171,8 @@ impl Feeds {
         check_target(&target)?;
         let (streams, table_now, view_type) =
             self.node.look_up(|catalog| find_streams(catalog, &table, only.as_ref())).await?;
-        self.check_settings(&settings, &table, Some(view_type))?;
+        self.check_settings(&settings, Some(view_type))?;
+        self.check_destination(&settings, &table, streams.last_ms().is_some())?;
         self.check_start(start, &settings)?;
         let starts = self.starts(&table_now, streams, start, Placement::New).await?;
         let (id, now_ms) = (random_id(&self.node), self.node.now_ms());
@@ -208,7 +209,8 @@ impl Feeds {
             let catalog = self.node.catalog();
             let table = catalog.tables.get(&trigger.table).ok_or_else(Error::no_table)?;
             let view_type = table.latest_stream().map(|stream| stream.view_type);
-            self.check_settings(&settings.to, &table.name, view_type)?;
+            self.check_settings(&settings.to, view_type)?;
+            self.check_destination(&settings.to, &table.name, trigger.is_mapping())?;
         }
         let settings = settings.map(Box::new);
         let (tags, now_ms) = (BTreeMap::new(), self.node.now_ms());
@@ -282,12 +284,7 @@ impl Feeds {
         self.node.require_format(format::TRIGGER_COPIES, "triggers that start from a snapshot")
     }
 
-    fn check_settings(
-        &self,
-        settings: &Settings,
-        table: &TableName,
-        view_type: Option<StreamViewType>,
-    ) -> Result<(), Error> {
+    fn check_settings(&self, settings: &Settings, view_type: Option<StreamViewType>) -> Result<(), Error> {
         let filter = settings.check()?;
         if settings.concurrency != Concurrency::ByTarget {
             self.node.require_format(format::TURNS, "limits of calls at once")?;
@@ -303,8 +300,16 @@ impl Feeds {
         }
         function::client_identity(settings)?;
         require_members(&self.node, &filter)?;
-        view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))?;
-        match &settings.on_failure {
+        view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))
+    }
+
+    fn check_destination(
+        &self,
+        settings: &Settings,
+        table: &TableName,
+        is_mapping: bool,
+    ) -> Result<(), Error> {
+        match &Trigger::destination_by(settings, table, is_mapping) {
             Some(Destination::Table(to)) if to == table => Err(Error::Invalid(format!(
                 "the on-failure destination must not be {table} itself: failed records would be delivered again and again"
             ))),

@@ -98,7 +98,23 @@ pub(super) fn authorize_copy(caller: &Guarded, table: &TableName) -> Result<(), 
 /// Joins a consumer as a member.
 pub async fn open(caller: &Guarded, request: OpenConsumer) -> Result<Membership, Error> {
     authorize_member(caller, &request.table, request.start == ConsumerStart::Snapshot)?;
+    // A program that saves its own position may be ahead of the stored one. A member without credit only moves the consumer.
+    if request.start == ConsumerStart::Position && request.credit == 0 && !request.positions {
+        keep_loss(caller, &request.table, &request.name).await?;
+    }
     caller.feeds().open_consumer(request).await
+}
+
+/// Notes a consumer's gap as a loss, because it is about to be moved. That ends the gap, but the loss is to stay visible.
+async fn keep_loss(caller: &Guarded, table: &TableName, name: &str) -> Result<(), Error> {
+    let key = match key_of(caller, table, name).await {
+        Err(Error::NotFound(_)) => return Ok(()),
+        key => key?,
+    };
+    if describe(caller, &key).await.is_some_and(|described| described.has_gap) {
+        caller.feeds().note_consumer_loss(key).await?;
+    }
+    Ok(())
 }
 
 /// A consumer of a table.
@@ -155,10 +171,7 @@ pub async fn rewind(
     caller.set_audit_resource(format!("consumer/{name}"));
     let table_name = tables::parse_name(table)?;
     authorize_member(caller, &table_name, false)?;
-    // The rewind ends a gap, but the loss is to stay visible.
-    if get(caller, table, name).await?.has_gap {
-        caller.feeds().note_consumer_loss(key_of(caller, &table_name, name).await?).await?;
-    }
+    keep_loss(caller, &table_name, name).await?;
     caller.feeds().rewind_consumer(&table_name, name, start).await?;
     get(caller, table, name).await
 }
@@ -178,10 +191,13 @@ pub async fn update(
     if let Some(patterns) = patterns {
         caller.feeds().set_consumer_filters(key.clone(), &patterns).await?;
     }
+    // The consumer of a deleted table goes with its loss.
+    let mut described = get(caller, table, name).await?;
     if dismisses_loss {
         caller.feeds().dismiss_consumer_loss(key).await?;
+        described.lost_ms = None;
     }
-    get(caller, table, name).await
+    Ok(described)
 }
 
 async fn key_of(caller: &Guarded, table: &TableName, name: &str) -> Result<ConsumerKey, Error> {
@@ -250,7 +266,9 @@ async fn describe_from_local_catalog(
         shards: owned(id),
     });
     let lag_ms = shards.iter().filter_map(|shard| shard.lag.age_ms).max().unwrap_or(0);
-    let has_gap = consumer.has_missed_stream || shards.iter().any(|shard| shard.lag.has_gap);
+    // A consumer that has ended gets no later batch, which would end this gap. Its loss remains.
+    let has_missed_stream = consumer.has_missed_stream && !consumer.has_ended(table);
+    let has_gap = has_missed_stream || shards.iter().any(|shard| shard.lag.has_gap);
     let (shards, later_shards) =
         shards.into_iter().partition(|it| consumer.shards.contains_key(&it.id.into()));
     Some(ConsumerDescription {

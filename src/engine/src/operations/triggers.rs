@@ -457,8 +457,12 @@ pub async fn rewind(
 
 /// Forgets that a trigger has lost or dropped records.
 pub async fn dismiss_loss(caller: &Guarded, text: &str) -> Result<TriggerDescription, Error> {
-    caller.feeds().dismiss_trigger_loss(find(caller, text).await?.id).await?;
-    get(caller, text).await
+    // The trigger of a deleted table goes with its loss.
+    let trigger = find(caller, text).await?;
+    let id = trigger.id;
+    let described = describe(caller, Trigger { lost_ms: None, dropped: None, ..trigger }).await;
+    caller.feeds().dismiss_trigger_loss(id).await?;
+    Ok(described)
 }
 
 fn page_size(limit: u32) -> Result<usize, Error> {

@@ -78,6 +78,7 @@ fn restore(catalog: &mut Catalog, resumption: Resumption) -> ServiceRestore {
         sink_retry_count: None,
         lost_ms: None,
         filters: None,
+        wants_all_attributes: false,
     };
     let readers = RestoredReaders {
         triggers: vec![(former_trigger(), resumption)],
