@@ -33,7 +33,8 @@ pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, state: &Par
         .trimmed_end
         .filter(|_| seal.is_some() && published.shards.is_empty() && published.newest_stream_ms > 0);
     let cursor_of = |Offset { index, ordinal }| Cursor { index, ordinal };
-    let shard_ends = published.shard_ends.iter().filter(|_| changes_end.is_some());
+    // A split partition's trimmed shards are not listed, so the catalog judges their readers, also while a later stream has records.
+    let shard_ends = published.shard_ends.iter().filter(|_| published.sealed.is_some());
     LeaderReport {
         lineage: Lineage {
             rollovers: rolled.map(|stream| (stream.stream_ms, stream.rollovers.clone())).collect_tree(),
