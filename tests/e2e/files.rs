@@ -112,7 +112,8 @@ async fn load_tells_what_it_does() {
         !succeeds(&cluster, "table list").stdout.contains("days") && !cluster.root().join("bad.csv").exists()
     );
 
-    let loaded = succeeds(&cluster, "load days.csv --table days --key id:S --skip-bad bad.csv").stdout;
+    let loaded =
+        succeeds(&cluster, "load days.csv --table days --key id:S --skip-bad bad.csv --last-wins").stdout;
     assert!(loaded.starts_with("1 item into days"), "{loaded}");
     assert!(loaded.contains("1 skipped; 1 of 2 rows replaced an earlier one with the same key"), "{loaded}");
     write(

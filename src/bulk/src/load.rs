@@ -1,7 +1,9 @@
 //! `load`: writes the items of files into a table. One thread reads (`reading`), another sends batches (`writer`).
 
+mod present_types;
 mod reading;
 mod rejects;
+mod repeats;
 mod summary;
 mod writer;
 
@@ -10,6 +12,7 @@ use std::path::PathBuf;
 use futures::future::LocalBoxFuture;
 use indicatif::ProgressBar;
 use rejects::Rejects;
+use repeats::{Repeat, Repeats};
 use summary::Summary;
 use watertable_client::{Client, Index, IndexKind, NewTable, VectorIndex};
 use watertable_core::model::{KeyAttribute, KeySchema, TableName};
@@ -59,8 +62,16 @@ pub struct Arguments {
     /// Accept only JSON with DynamoDB's types: {"iata": {"S": "TXL"}}.
     #[arg(long)]
     dynamodb_json: bool,
-    /// Encoding of a text without a byte order mark, such as windows-1250 or shift_jis [default: UTF-8, UTF-16 or
-    /// Windows-1252, as detected].
+    /// Of several rows with the same key, keep the last one.
+    #[arg(long)]
+    last_wins: bool,
+    /// Load a file that seems to be only a part: it is cut off in its last row, or lacks the last page of a response.
+    #[arg(long)]
+    partial: bool,
+    /// Allow an attribute to have another type than in the table's items.
+    #[arg(long)]
+    mixed_types: bool,
+    /// Encoding of a text without a byte order mark, such as windows-1252 or shift_jis [default: UTF-8].
     #[arg(long, value_parser = import::parse_encoding, value_name = "NAME")]
     encoding: Option<&'static Encoding>,
     #[command(flatten)]
@@ -107,6 +118,8 @@ struct Spreadsheet {
 }
 
 const HEADING: &str = "Spreadsheets";
+const REPEAT_ADVICE: &str =
+    "if the table needs a sort key, create it with --sort; --last-wins keeps the last row";
 
 /// Loads a file, and prints a summary.
 pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
@@ -124,10 +137,15 @@ async fn load(global: &Global, arguments: Arguments) -> Result<(), Error> {
         _ => "{bar:24} {percent} % read  {eta} left  {msg}",
     };
     let bar = progress(global.output, source.bytes(), template);
-    let mut chunks = reading::start(source, arguments.options(table.as_ref(), &vector_indexes), bar.clone())?;
+    let mut options = arguments.options(table.as_ref(), &vector_indexes);
+    if exists && !arguments.mixed_types {
+        options.present_types = present_types::sample(&client, &arguments.table).await?;
+    }
+    let mut chunks = reading::start(source, options, bar.clone())?;
     let mut load = Load {
         summary: Summary::new(arguments.table.clone(), arguments.dry_run),
         rejects: Rejects::new(arguments.skip_bad.clone(), arguments.dry_run, bar.clone()),
+        repeats: (!arguments.last_wins).then(Repeats::new),
         writer: None,
         columns: None,
         output: global.output,
@@ -144,7 +162,7 @@ async fn load(global: &Global, arguments: Arguments) -> Result<(), Error> {
             }
             load.bar.set_message(load.summary.progress());
         }
-        Ok(())
+        load.find_late_repeat()
     };
     let outcome = outcome.await;
     load.finish(outcome).await
@@ -177,6 +195,7 @@ impl Arguments {
                 .collect(),
             is_typed: self.dynamodb_json,
             encoding: self.encoding,
+            allows_partial: self.partial,
             types: types.iter().cloned().collect(),
             names: names.iter().cloned().collect(),
             delimiter: *delimiter,
@@ -233,6 +252,8 @@ struct Load {
     exists: bool,
     writer: Option<Writer>,
     rejects: Rejects,
+    /// Absent if a later row may replace an earlier one.
+    repeats: Option<Repeats>,
     summary: Summary,
     /// Not shown yet: a file that fails at once needs only its error.
     columns: Option<Vec<Column>>,
@@ -240,7 +261,12 @@ struct Load {
 }
 
 impl Load {
-    async fn on_event(&mut self, event: Event) -> Result<(), Error> {
+    async fn on_event(&mut self, mut event: Event) -> Result<(), Error> {
+        if let Event::Entry(entry) = &mut event
+            && let Some(repeat) = self.find_repeat(entry)?
+        {
+            entry.change = Err(format!("line {} has the same key; {REPEAT_ADVICE}", repeat.earlier));
+        }
         if !matches!(event, Event::Schema(_) | Event::Notice(_)) {
             self.require_key()?;
         }
@@ -267,6 +293,26 @@ impl Load {
             }
         }
         Ok(())
+    }
+
+    fn find_repeat(&mut self, entry: &Entry) -> Result<Option<Repeat>, Error> {
+        let (Some(repeats), Ok(change)) = (&mut self.repeats, &entry.change) else { return Ok(None) };
+        let Some(key) = change.key.as_ref().filter(|_| !change.is_exported) else { return Ok(None) };
+        if change.is_deletion {
+            repeats.delete(key);
+            return Ok(None);
+        }
+        repeats.put(key, entry.origin.place.line).map_err(Error::of_file(&std::env::temp_dir()))
+    }
+
+    fn find_late_repeat(&mut self) -> Result<(), Error> {
+        let Some(repeats) = self.repeats.take() else { return Ok(()) };
+        match repeats.finish().map_err(Error::of_file(&std::env::temp_dir()))? {
+            Some(Repeat { earlier, later }) => Err(Error::Invalid(format!(
+                "lines {earlier} and {later} have the same key, so one has replaced the other; {REPEAT_ADVICE}"
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn show_columns(&mut self) {

@@ -9,7 +9,7 @@ const STEP_BYTES: usize = 64 * 1024;
 
 /// The part of a text that is read but not consumed yet, in UTF-8.
 pub(super) struct Buffer<'a> {
-    pub decoder: Decoder<'a>,
+    decoder: Decoder<'a>,
     bytes: Vec<u8>,
     start: usize,
     is_ended: bool,

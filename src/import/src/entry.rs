@@ -52,6 +52,8 @@ pub struct Change {
     pub item: Item,
     /// Whether the item is to be deleted.
     pub is_deletion: bool,
+    /// Whether it is from an export of AWS, in which a later change of a key is meant to replace an earlier one.
+    pub is_exported: bool,
     /// Its key; `None` if the table's key is unknown.
     pub key: Option<ItemKey>,
 }

@@ -212,9 +212,7 @@ impl Stream<'_, '_, '_> {
                 self.buffer.consume(1);
             }
         }
-        if self.is_partial {
-            self.reader.notice("the response says that it does not have all items (LastEvaluatedKey, NextToken or UnprocessedKeys)")?;
-        }
+        self.reader.on_json_read(self.is_partial);
         Ok(())
     }
 

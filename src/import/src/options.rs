@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 pub use encoding_rs::Encoding;
 
-use watertable_core::model::{KeySchema, KeyType, TableName};
+use watertable_core::model::{AttributeValue, KeySchema, KeyType, TableName};
 
 const MIB: usize = 1024 * 1024;
 /// Most cells in a row. Excel has 16,384 columns.
@@ -25,6 +25,10 @@ pub struct Options {
     pub is_typed: bool,
     /// Types of columns, by name.
     pub types: BTreeMap<String, ColumnType>,
+    /// The types that the items of the table have, for the attributes that have only one.
+    pub present_types: BTreeMap<String, ColumnType>,
+    /// Whether a file may be cut off in its last row, or be only some pages of a response.
+    pub allows_partial: bool,
     /// Names of columns, by their numbers from 0. An empty name leaves the column out.
     pub names: BTreeMap<usize, String>,
     /// The names of all columns, for a sheet that has no header. Empty: the sheet has one.
@@ -33,7 +37,7 @@ pub struct Options {
     pub delimiter: Option<u8>,
     /// The decimal mark; `None`: detect it.
     pub decimal: Option<Decimal>,
-    /// The encoding of text without a byte order mark; `None`: detect it.
+    /// The encoding of text without a byte order mark; `None`: UTF-8.
     pub encoding: Option<&'static Encoding>,
     /// The sheet of a workbook, by name or by number from 1.
     pub sheet: Option<String>,
@@ -61,6 +65,8 @@ impl Options {
             vectors: BTreeMap::new(),
             is_typed: false,
             types: BTreeMap::new(),
+            present_types: BTreeMap::new(),
+            allows_partial: false,
             names: BTreeMap::new(),
             header: Vec::new(),
             delimiter: None,
@@ -123,6 +129,17 @@ pub enum ColumnType {
 impl ColumnType {
     pub(super) const TEXT: Self = Self::Scalar(KeyType::S);
     pub(super) const NUMBER: Self = Self::Scalar(KeyType::N);
+
+    /// The type of a string, a number or a boolean.
+    pub fn of_scalar(value: &AttributeValue) -> Option<Self> {
+        match value {
+            AttributeValue::S(_) => Some(Self::TEXT),
+            AttributeValue::N(_) => Some(Self::NUMBER),
+            AttributeValue::Bool(_) => Some(Self::Bool),
+            _ => None,
+        }
+    }
+
     const ALL: [Self; 10] = [
         Self::TEXT,
         Self::NUMBER,

@@ -10,7 +10,7 @@ use std::{
 use watertable_core::model::{AttributeValue, Item, KeySchema, KeyType};
 
 use super::{
-    Change, Column, Decimal, Entry, Event, Options, Origin, Schema,
+    Change, Column, ColumnType, Decimal, Entry, Error, Event, Options, Origin, Schema,
     buffer::Buffer,
     compression::{self, reporting},
     encoding::Decoder,
@@ -62,6 +62,9 @@ pub(super) struct Reader<'a> {
     is_ordered: bool,
     /// The first file with records of an incremental export.
     first_increment: Option<Arc<Path>>,
+    /// A file that says that more items follow, and whether another one does not.
+    partial_file: Option<Arc<Path>>,
+    has_last_page: bool,
     progress: &'a dyn Fn(u64),
     sink: &'a mut dyn FnMut(Event) -> io::Result<()>,
 }
@@ -87,6 +90,8 @@ impl<'a> Reader<'a> {
             columns: Vec::new(),
             is_ordered,
             first_increment: None,
+            partial_file: None,
+            has_last_page: false,
             progress,
             sink,
         }
@@ -142,13 +147,30 @@ impl<'a> Reader<'a> {
 
     fn read_text(&mut self, mut buffer: Buffer<'_>) -> io::Result<()> {
         buffer.grow()?;
-        buffer.decoder.notice.take().map_or(Ok(()), |notice| self.notice(&notice))?;
-        let outcome = match json::detect(&mut buffer)? {
+        match json::detect(&mut buffer)? {
             Some(syntax) => json::read(self, &mut buffer, syntax),
             None => csv::read(self, &mut buffer),
+        }
+    }
+
+    /// Notes whether a file's last response says that more items follow.
+    pub(crate) fn on_json_read(&mut self, is_partial: bool) {
+        if is_partial {
+            self.partial_file = Some(self.file.clone());
+        } else {
+            self.has_last_page = true;
+        }
+    }
+
+    /// Errors: all files are pages of a scan or a query, and none is its last one.
+    pub(crate) fn finish(self) -> Result<(), Error> {
+        let Some(file) = self.partial_file.filter(|_| !self.has_last_page && !self.options.allows_partial)
+        else {
+            return Ok(());
         };
-        buffer.decoder.notice.take().map_or(Ok(()), |notice| self.notice(&notice))?;
-        outcome
+        let why = "the response says that more items follow (LastEvaluatedKey, NextToken or UnprocessedKeys), and no file has them. \
+                   Fetch all pages, or give --partial";
+        refuse(why).map_err(Error::of(&file))
     }
 
     pub(crate) fn notice(&mut self, text: &str) -> io::Result<()> {
@@ -215,10 +237,31 @@ impl<'a> Reader<'a> {
         if !is_deletion {
             check_vectors(&item, &self.options.vectors)?;
         }
+        // An export is what its table had.
+        let is_exported = self.is_ordered || self.first_increment.is_some();
+        if !is_exported {
+            check_types(&item, self.options)?;
+        }
         let key_of = if is_deletion { KeySchema::key_of_key } else { KeySchema::key_of_item };
         let key = item.validate().and_then(|()| self.key.as_ref().map(|key| key_of(key, &item)).transpose());
-        Ok(Change { key: key.map_err(|error| error.to_string())?, item, is_deletion })
+        Ok(Change { key: key.map_err(|error| error.to_string())?, item, is_deletion, is_exported })
     }
+}
+
+/// Errors: the item would give an attribute a second type. A condition on that attribute then finds only some items.
+fn check_types(item: &Item, options: &Options) -> Result<(), String> {
+    for (name, value) in item.iter().filter(|(name, _)| !options.types.contains_key(name.as_str())) {
+        if let (Some(kind), Some(present)) =
+            (ColumnType::of_scalar(value), options.present_types.get(name.as_str()))
+            && kind != *present
+        {
+            let (kind, present) = (kind.name(), present.name());
+            return Err(format!(
+                "{name} is {kind}, but {present} in the table's items; --mixed-types allows that"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Errors: a vector index would refuse the item. `vectors`: see [`Options::vectors`].

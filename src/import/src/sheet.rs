@@ -262,6 +262,15 @@ impl Sheet {
             let why = format!("the header has {width} fields, and this row {}; {advice}", row.cells.len());
             return Some((row.cells.len().min(width), why));
         }
+        let is_key_alone = row.cells.len() == 1 && reader.options.lone_keys;
+        let is_short = row.cells.len() < width && !is_key_alone;
+        if row.is_unterminated && is_short && !reader.options.allows_partial {
+            let why = format!(
+                "the file seems to be cut off: it ends after {} of {width} fields, without a line break; --partial loads this row",
+                row.cells.len()
+            );
+            return Some((row.cells.len() - 1, why));
+        }
         let delimiter = self.delimiter.filter(|_| !reader.options.no_quotes)?;
         csv::may_be_several_rows(&row.text, delimiter, headings.len()).then(|| {
             let at = row.cells.iter().position(|cell| cell.text.contains(['\n', '\r'])).unwrap_or(0);

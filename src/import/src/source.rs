@@ -139,7 +139,8 @@ impl Source {
             Input::Memory(name, content) => {
                 reader.read_file(name, Cursor::new(content)).map_err(Error::of(name))
             }
-        })
+        })?;
+        reader.finish()
     }
 }
 

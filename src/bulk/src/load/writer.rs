@@ -82,7 +82,7 @@ impl Writer {
 
     pub(crate) async fn add(
         &mut self,
-        Change { item, is_deletion, key }: Change,
+        Change { item, is_deletion, key, .. }: Change,
         origin: Origin,
         summary: &mut Summary,
         rejects: &mut Rejects,

@@ -169,7 +169,7 @@ impl<'a> Parser<'a> {
             };
             let (row, length) = parsed.or_else(|why| refuse(format!("line {line}: {why}")))?;
             buffer.consume(length);
-            return Ok(Some(Row { line, ..row }));
+            return Ok(Some(Row { line, is_unterminated: buffer.text().is_empty(), ..row }));
         }
         Ok(None)
     }
@@ -255,10 +255,6 @@ impl<'a> Parser<'a> {
 
     fn push(&self, row: &mut Row, field: &[u8], is_quoted: bool) {
         let text = String::from_utf8_lossy(field);
-        if matches!(text, std::borrow::Cow::Owned(_)) {
-            let why = "this is not UTF-8, as the rest of the file is; --encoding names another encoding";
-            row.fault.get_or_insert((row.cells.len(), why.to_owned()));
-        }
         let cell = Cell::new(&text, if is_quoted { CellKind::Quoted } else { CellKind::Plain }, self.options);
         row.is_trimmed |=
             !cell.text.is_empty() && cell.kind == CellKind::Plain && cell.text.len() < text.len();
@@ -267,7 +263,14 @@ impl<'a> Parser<'a> {
 }
 
 fn empty_row(text: &[u8]) -> Row {
-    Row { line: 0, cells: Vec::new(), text: text.to_vec(), fault: None, is_trimmed: false }
+    Row {
+        line: 0,
+        cells: Vec::new(),
+        text: text.to_vec(),
+        fault: None,
+        is_trimmed: false,
+        is_unterminated: false,
+    }
 }
 
 fn too_wide() -> String {

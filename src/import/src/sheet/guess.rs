@@ -137,7 +137,10 @@ impl Rule {
         cell: &Cell,
         delimiter: Option<u8>,
     ) -> Option<String> {
-        if !self.is_guessed() || self.guess.is_some() {
+        if !self.is_guessed()
+            || self.guess.is_some()
+            || reader.options.present_types.contains_key(&self.column.name)
+        {
             return None;
         }
         let samples = [Sample::new(line, cell)];
@@ -213,6 +216,9 @@ pub(super) fn rules(
                     Column { name, kind, reason: reason.to_owned(), otherwise: None }
                 }
                 (None, Some(earlier)) => guessed(name, earlier.kind, "as in the file before".to_owned()),
+                (None, None) if let Some(kind) = reader.options.present_types.get(&name) => {
+                    guessed(name, *kind, "as in the table's items".to_owned())
+                }
                 (None, None) => guess(name, &samples, reader.options, delimiter),
             };
             if column.otherwise.is_some() && !samples.is_empty() {

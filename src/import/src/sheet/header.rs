@@ -89,7 +89,14 @@ pub(super) fn given(options: &Options, delimiter: Option<u8>) -> Option<Row> {
     let names = || options.header.iter().map(String::as_str);
     let cells = names().map(|name| Cell { text: name.to_owned(), kind: CellKind::Plain }).collect();
     let text = csv::line(names(), delimiter.unwrap_or(b','));
-    (!options.header.is_empty()).then_some(Row { line: 0, cells, text, fault: None, is_trimmed: false })
+    (!options.header.is_empty()).then_some(Row {
+        line: 0,
+        cells,
+        text,
+        fault: None,
+        is_trimmed: false,
+        is_unterminated: false,
+    })
 }
 
 /// The row of a file's sample at which its table begins. With a key, that must be the header, or fit the [`given`] one.

@@ -59,6 +59,8 @@ pub(super) struct Row {
     pub fault: Option<(usize, String)>,
     /// Whether spaces around a value were removed.
     pub is_trimmed: bool,
+    /// Whether the text ends with it, without a line break.
+    pub is_unterminated: bool,
 }
 
 impl Row {

@@ -210,8 +210,17 @@ impl<'a, R: Read + Seek> Rows<'a, R> {
 
     fn row(&mut self, index: u32) -> io::Result<Row> {
         let line = u64::from(index) + 1;
-        let (mut row, mut bytes) =
-            (Row { line, cells: Vec::new(), text: Vec::new(), fault: None, is_trimmed: false }, 0);
+        let (mut row, mut bytes) = (
+            Row {
+                line,
+                cells: Vec::new(),
+                text: Vec::new(),
+                fault: None,
+                is_trimmed: false,
+                is_unterminated: false,
+            },
+            0,
+        );
         while let Some(((_, column), cell, is_trimmed)) = self.next.take_if(|((row, _), ..)| *row == index) {
             // One shared string can be in every cell.
             bytes += cell.text.len();

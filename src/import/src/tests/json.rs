@@ -93,7 +93,9 @@ fn a_model_of_workbench_has_a_schema_and_facets() {
 fn doubts_are_named() {
     read(r#"{"posts":[{"id":"x"}],"users":[{"id":"y"}]}"#).is_refused("--table must be one of posts, users");
     read(r#"{"data":[{"id":"x"}]}"#).says("the items are those in \"data\"");
-    read(r#"{"Items":[],"LastEvaluatedKey":{"id":{"S":"a"}}}"#).says("does not have all items");
+    let first_page = r#"{"Items":[],"LastEvaluatedKey":{"id":{"S":"a"}}}"#;
+    read(first_page).is_refused("--partial");
+    read(format!(r#"{first_page}{{"Items":[{{"id":{{"S":"b"}}}}]}}"#)).has(r#"{"id":"b"}"#);
     assert_eq!(read(r#"{"Items":[],"NextToken":"x"} {"Items":[]}"#).notices, [""; 0]);
     assert!(read("{\"a\":1}\n{\"b\":2}").error.unwrap().contains("none of its items has the key id"));
     read("{\"id\":\"a\"} /* {\"id\":\"b\"}").fails_with("comment at its end is not closed");
@@ -147,7 +149,7 @@ fn wrappers_may_be_larger_than_the_buffer() {
         let outcome = read(before, after);
         assert_eq!((outcome.fault(), outcome.items.len()), (None, 20_000), "{before}");
     }
-    read(r#"{"Items":"#, r#","NextToken":"x"}"#).says("does not have all items");
+    read(r#"{"Items":"#, r#","NextToken":"x"}"#).fails_with("--partial");
     for after in [r#","Count":2"#, r#","id":"a"}"#, r#","more":[{"id":"a"}]}"#] {
         read(r#"{"Items":"#, after).fails_with("line 10000: the items are followed by more");
     }

@@ -97,18 +97,21 @@ fn broken_tables_are_refused_with_their_place() {
 }
 
 #[test]
-fn encodings_are_detected_or_named() {
+fn an_encoding_is_utf_8_or_marked_or_named() {
     let (text, expected) = ("id\tname\r\na\tZoë à 5 €\r\n", r#"{"id":"a","name":"Zoë à 5 €"}"#);
     for order in [u16::to_le_bytes, u16::to_be_bytes] {
-        for mark in ["\u{feff}", ""] {
-            read(format!("{mark}{text}").encode_utf16().flat_map(order).collect::<Vec<_>>()).has(expected);
-        }
+        let encoded = |mark: &str| format!("{mark}{text}").encode_utf16().flat_map(order).collect::<Vec<_>>();
+        read(encoded("\u{feff}")).has(expected);
+        read(encoded("")).is_refused("--encoding");
     }
     let encoded = |encoding: &'static Encoding, text: &str| encoding.encode(text).0.into_owned();
-    read(encoded(encoding_rs::WINDOWS_1252, text)).has(expected).says("Windows-1252");
-    for (encoding, word) in
-        [("windows-1251", "Москва"), ("cp1250", "Łódź"), ("shift_jis", "東京表"), ("gbk", "北京")]
-    {
+    for (encoding, word) in [
+        ("windows-1252", "Zoë à"),
+        ("windows-1251", "Москва"),
+        ("cp1250", "Łódź"),
+        ("shift_jis", "東京表"),
+        ("gbk", "北京"),
+    ] {
         let encoding = parse_encoding(encoding).unwrap();
         let file = encoded(encoding, &format!("id\n{word}"));
         read(&file).is_refused("--encoding");
@@ -116,16 +119,15 @@ fn encodings_are_detected_or_named() {
             .has(&format!(r#"{{"id":"{word}"}}"#));
     }
     read(["id\nZoë\nMünchen\nZo".as_bytes(), b"\xeb\n"].concat())
-        .fails_with("line 4, column 1: this is not UTF-8");
+        .fails_with("line 4, column 3: this is not UTF-8");
     read(b"\xff\xfei\0d\0\n\0a").is_refused("cut off");
 }
 
 #[test]
-fn the_first_byte_beyond_ascii_may_come_late() {
-    for (tail, padding) in [("ë".as_bytes(), 65_531), (b"\xeb", 65_531), (b"\xeb", 200_000)] {
-        let outcome = read([b"id\n", "\n".repeat(padding).as_bytes(), b"a", tail].concat());
-        outcome.has(r#"{"id":"aë"}"#);
-    }
+fn a_character_may_span_two_chunks_and_an_error_counts_the_lines_of_all() {
+    let file = |tail: &[u8]| [b"id\n", "\r\n".repeat(32_765).as_bytes(), b"aa", tail].concat();
+    read(file("ë".as_bytes())).has(r#"{"id":"aaë"}"#);
+    read(file(b"\r\n\r\n\xeb\n")).fails_with("line 32769, column 1: this is not UTF-8");
 }
 
 /// Reads a column `name`, and returns its values as the elements of a JSON array.
@@ -340,8 +342,12 @@ fn notes_and_totals_below_a_table_are_left_out() {
 }
 
 #[test]
-fn a_row_may_end_early() {
-    read("id,n,t\na,1").has(r#"{"id":"a","n":1}"#).says("line 2 has fewer fields");
+fn a_row_may_end_early_unless_the_file_ends_in_it() {
+    let item = r#"{"id":"a","n":1}"#;
+    read("id,n,t\na,1\n").has(item).says("line 2 has fewer fields");
+    read("id,n,t\r\na,1\r\n").has(item);
+    read("id,n,t\na,1").fails_with("cut off").fails_with("--partial");
+    read_with("id,n,t\na,1", &Options { allows_partial: true, ..options() }).has(item);
 }
 
 #[test]
@@ -362,12 +368,6 @@ fn a_header_may_declare_sets_and_null() {
     read("id (S);a (SS);b (NS);c (NULL)\nk;\"{ \"\"p\"\", \"\"q\"\" }\";{ 1, 2 };true")
         .has(r#"{"id":{"S":"k"},"a":{"SS":["p","q"]},"b":{"NS":["1","2"]},"c":{"NULL":true}}"#);
     read("id (S);a (SS)\nk;p").is_refused("--type a:S");
-}
-
-#[test]
-fn mac_os_roman_is_not_taken_for_windows() {
-    read(b"id,t\na,Z\x9frich").is_refused("--encoding");
-    read(b"id,t\na,\xc9mile M\xdcLLER").has(r#"{"id":"a","t":"Émile MÜLLER"}"#);
 }
 
 #[test]
