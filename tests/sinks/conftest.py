@@ -71,7 +71,7 @@ class Table:
 
     @contextlib.contextmanager
     def gap(self):
-        self.node.run("stream", "disable", self)
+        self.node.run("stream", "disable", "--yes", self)
         yield
         self.node.run("stream", "enable", self)
 

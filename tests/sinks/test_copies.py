@@ -21,7 +21,7 @@ def test_a_new_copy_cascades_only_from_the_items_that_are_gone(node, postgres, c
     customers.sink(postgres, *flags)
     notes = new_name()
     postgres.sql(f"""
-        ALTER TABLE {orders} ADD FOREIGN KEY (customer) REFERENCES {customers} {CASCADE};
+        ALTER TABLE {orders} ADD FOREIGN KEY (customer) REFERENCES {customers} DEFERRABLE INITIALLY DEFERRED;
         CREATE TABLE {notes} (customer text REFERENCES {customers} {CASCADE});
         INSERT INTO {notes} SELECT id FROM {customers}
     """)

@@ -15,7 +15,7 @@ def test_columns_have_their_types_and_names_stay_names(node, postgres):
     odd, noon = "a\"'; DROP TABLE x; --\\", datetime.datetime(2026, 1, 31, 12, tzinfo=datetime.UTC)
     item = {odd: "k", f"{odd}2": Decimal("0.1"), "iso": "2026-01-31T13:00+01:00", "at": int(noon.timestamp())}
     table = Table(node, item | {"raw": b"\0", "none": None}, keys=[(odd, "S")], name=f"A.b-{new_name()}")
-    columns = [f"{odd}2:numeric", "iso:timestamptz", f"{table}.at:timestamptz", "raw:bytea", "none:integer"]
+    columns = [f"{odd}2:numeric", "iso:timestamptz", f"{table}.at:timestamptz_s", "raw:bytea", "none:integer"]
     flags = [f"--column={column}" for column in columns]
     table.sink(postgres, *flags)
     assert postgres.sql(f'SELECT * FROM "{table}"')[0][:-1] == ("k", Decimal("0.1"), noon, noon, b"\0", None)

@@ -9,7 +9,8 @@ from conftest import Table, numbered, problem_with
 from harness.nodes import until
 from harness.served import new_name
 
-CASCADE = "ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED"
+DEFERRED = "DEFERRABLE INITIALLY DEFERRED"
+CASCADE = f"ON DELETE CASCADE {DEFERRED}"
 # The sink checks deferred constraints before a commit. That check cannot foresee the trigger of these tests.
 KINDS_OF_REFERENCES = pytest.mark.parametrize("by_trigger", [False, True], ids=["foreign key", "trigger"])
 
@@ -26,7 +27,7 @@ class Shop:
         if by_trigger:
             self.add_trigger()
         else:
-            postgres.sql(f"ALTER TABLE {self.orders} ADD FOREIGN KEY (customer) REFERENCES {self.customers} {CASCADE}")
+            postgres.sql(f"ALTER TABLE {self.orders} ADD FOREIGN KEY (customer) REFERENCES {self.customers} {DEFERRED}")
 
     def add_trigger(self):
         """Has each commit check that the written orders have customers."""
@@ -61,17 +62,9 @@ class Shop:
     def is_mirrored(self):
         return self.customers.is_mirrored(self.postgres) and self.orders.is_mirrored(self.postgres)
 
-    def delete_more_than_is_held_back(self):
-        """Deletes 36 MB of keys, so that more than 16 MiB of them come before the sink's last step."""
-        keys = [{"id": {"S": str(number).ljust(2000, "k")}} for number in range(18_000)]
-        for at in range(0, len(keys), 25):
-            for kind, member in ("PutRequest", "Item"), ("DeleteRequest", "Key"):
-                requests = {self.customers.name: [{kind: {member: key}} for key in keys[at : at + 25]]}
-                assert not self.node.db.batch_write_item(RequestItems=requests)["UnprocessedItems"]
-
 
 @pytest.mark.parametrize("is_new_copy", [False, True])
-def test_a_deletion_does_not_cascade_along_a_reference_that_has_changed(node, postgres, is_new_copy):
+def test_a_customer_goes_together_with_the_reference_to_it(node, postgres, is_new_copy):
     shop = Shop(node, postgres)
     shop.add_note()
     with shop.orders.gap() if is_new_copy else contextlib.nullcontext():
@@ -250,8 +243,8 @@ def test_a_retry_with_many_needed_and_many_bad_rows_writes_each_row_only_a_few_t
     shop.words += ["--column", f"{customers}.email:text", "--column", f"{orders}.sent_to:text"]
     shop.sink("--copy-again")
     postgres.sql(f"ALTER TABLE {customers} ADD UNIQUE (email)")
-    postgres.sql(f"ALTER TABLE {orders} ADD FOREIGN KEY (sent_to) REFERENCES {customers} (email) {CASCADE}")
-    postgres.sql(f"ALTER TABLE {customers} ADD FOREIGN KEY (customer) REFERENCES {customers} {CASCADE}")
+    postgres.sql(f"ALTER TABLE {orders} ADD FOREIGN KEY (sent_to) REFERENCES {customers} (email) {DEFERRED}")
+    postgres.sql(f"ALTER TABLE {customers} ADD FOREIGN KEY (customer) REFERENCES {customers} {DEFERRED}")
     needed = [{"id": f"c{number}", "email": f"m{number}@example.com"} for number in range(200)]
     # The sink leaves out rows by the values in their errors only for up to 32 errors.
     orphans = [{"id": f"orphan{number}", "customer": f"nobody{number}"} for number in range(40)]
@@ -410,31 +403,14 @@ def test_a_comparison_refuses_the_name_of_another_mirror(node, postgres):
     assert f"is {table}, and not former" in node.run("sink", "verify", f"{table}=former", "--to", postgres.url, code=2)
 
 
-def test_no_deletion_cascades_through_the_outdated_row_of_a_refused_item(node, postgres, start):
-    shop = Shop(node, postgres)
-    shop.add_note()
-    shop.orders.put({"id": "first", "customer": "bob", "note": "PostgreSQL refuses \0"})
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL"])
+def test_a_foreign_key_that_would_change_a_mirror_stops_the_sink(node, postgres, action):
+    shop = Shop(node, postgres, by_trigger=True)
+    postgres.sql(f"ALTER TABLE {shop.orders} ADD FOREIGN KEY (customer) REFERENCES {shop.customers} ON DELETE {action}")
     shop.customers.delete(id="ann")
 
-    assert "NO ACTION" in shop.sink(*shop.orders.on_failure, code=1)
-    problem_with(start([node], *shop.words, *shop.orders.on_failure), "until the item is corrected")
-    shop.orders.put({"id": "first", "customer": "bob"})
-    until("the mirrors are right", shop.is_mirrored)
-    assert shop.has_note()
-
-
-def test_deletions_that_cannot_be_held_back_are_left_to_a_new_copy(node, postgres):
-    shop = Shop(node, postgres)
-    shop.add_note()
-    shop.orders.put({"id": "first", "customer": "bob", "note": "PostgreSQL refuses \0"})
-    shop.customers.delete(id="ann")
-    shop.delete_more_than_is_held_back()
-    assert "until the item is corrected" in shop.sink(*shop.orders.on_failure, code=1)
-
-    shop.orders.put({"id": "first", "customer": "bob"})
-    assert "1 item copied" in shop.sink()
-    assert shop.is_mirrored()
-    assert shop.has_note()
+    assert "NO ACTION" in shop.sink(code=1)
+    assert postgres.sql(f"SELECT customer FROM {shop.orders}") == [("ann",)]
 
 
 @pytest.mark.parametrize("has_failure_table", [False, True])
@@ -453,7 +429,7 @@ def test_deleting_a_refused_item_lets_the_sink_go_on(node, postgres, has_failure
     assert shop.has_note()
 
 
-def test_a_refused_item_without_a_row_is_set_aside_despite_cascades(node, postgres):
+def test_a_refused_item_without_a_row_is_set_aside(node, postgres):
     shop = Shop(node, postgres)
     shop.add_note()
     shop.orders.put({"id": "new", "customer": "bob", "note": "PostgreSQL refuses \0"}, {"id": "bad key \0"})

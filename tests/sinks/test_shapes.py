@@ -55,7 +55,7 @@ def test_another_name_gets_another_mirror_and_the_former_one_stays(node, mirror)
 
 def test_an_omitted_attribute_is_in_no_message_and_no_failure(node, nats):
     table = Table(node)
-    node.run("stream", "disable", table)
+    node.run("stream", "disable", "--yes", table)
     node.run("stream", "enable", table, "--view", "NEW_AND_OLD_IMAGES")
     flags = ["--omit", "email", "--rename", "id=key", *table.on_failure]
     table.sink(nats, *flags)
@@ -133,16 +133,24 @@ def test_a_value_that_does_not_fit_its_column_becomes_null_and_is_counted(node, 
     assert postgres.sql(f"SELECT integer FROM {table} WHERE id = 'fit'") == [(None,)]
 
 
-def test_times_may_be_milliseconds(node, postgres):
-    later = NOON + datetime.timedelta(milliseconds=123)
-    seconds, milliseconds = int(NOON.timestamp()), int(NOON.timestamp()) * 1000 + 123
-    table = Table(node, {"id": "a", "at": seconds, "day": seconds, "early": 1500})
-    table.put({"id": "b", "at": milliseconds, "day": milliseconds, "early": -1500})
-    table.sink(postgres, "--column=at:timestamptz", "--column=day:date", "--column=early:timestamptz_ms")
-    early = [datetime.datetime.fromtimestamp(seconds, datetime.UTC) for seconds in (1.5, -1.5)]
-    rows = postgres.sql(f"SELECT at, day, early FROM {table} ORDER BY id")
-    assert rows == [(NOON, NOON.date(), early[0]), (later, NOON.date(), early[1])]
+def test_a_number_is_a_time_only_in_the_unit_that_its_type_names(node, postgres):
+    seconds = int(NOON.timestamp())
+    table = Table(node, {"id": "a", "at": seconds, "day": seconds * 1000 + 123, "early": -1500})
+    assert "date_ms" in table.sink(postgres, "--column=day:date", code=1)
+    table.sink(
+        postgres, "--column=at:timestamptz_s", "--column=day:date_ms", "--column=early:timestamptz_ms", "--copy-again"
+    )
+    early = datetime.datetime.fromtimestamp(-1.5, datetime.UTC)
+    assert postgres.sql(f"SELECT at, day, early FROM {table}") == [(NOON, NOON.date(), early)]
     table.verify(postgres)
+
+
+@pytest.mark.parametrize("name", ["email,phone", "Email", "address.street", "user.email"])
+def test_an_omission_that_matches_nothing_is_refused(node, postgres, name):
+    table = Table(node, {"id": "a", "email": "private", "phone": "private", "address": {"street": "private"}})
+    assert "would leave nothing out" in table.sink(postgres, "--omit", name, code=2)
+    table.sink(postgres, "--omit=email", "--omit=phone", "--omit=address", "--omit=later", "--omit-absent")
+    assert postgres.items(table) == [{"id": "a"}]
 
 
 def test_in_opensearch_the_first_value_does_not_decide_the_type_of_a_field(node, opensearch):

@@ -65,7 +65,32 @@ pub struct Address {
     pub(crate) home: Option<PathBuf>,
 }
 
+/// Whether a host's name or address is that of this machine.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
 impl Address {
+    /// Errors: its password or token would go to another machine without TLS, and the URL does not say `tls=off`.
+    pub(crate) fn require_tls_for_secret(&self, has_secret: bool) -> Result<(), Error> {
+        let is_local = |host: &str| {
+            is_loopback(host) || host.rsplit_once(':').is_some_and(|(name, _)| is_loopback(name))
+        };
+        let is_waived = self.parameters.get("tls").is_some_and(|value| value == "off");
+        if !has_secret
+            || self.is_secure
+            || self.ca.is_some()
+            || is_waived
+            || self.hosts.split(',').all(is_local)
+        {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "{self} would get the password without TLS, and without being verified. Use the scheme with TLS, or add ?tls=off to the URL"
+        )))
+    }
+
     /// Parses `SCHEME://[USER[:PASSWORD]@]HOSTS[/PATH][?PARAMETERS]`. General parsers of URLs take no list of hosts.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let invalid = |why: &str| Error::Invalid(format!("the destination's URL {why}"));

@@ -17,10 +17,10 @@ use crate::{Address, Error, Kind};
 
 /// The bounds of [`Options::idle_interval`].
 const IDLE_INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(60);
-/// The end of a type's name that says that numbers are milliseconds.
-const MILLISECONDS: &str = "_ms";
+/// The ends of the names of types that take numbers as times since 1970, and how many of these numbers make a second.
+const TIME_UNITS: [(&str, u32); 2] = [("_s", 1), ("_ms", 1000)];
 /// None of these rounds or cuts a value silently, but for the obvious: `double precision`, and `date`.
-const COLUMN_TYPES: [&str; 13] = [
+const COLUMN_TYPES: [&str; 15] = [
     "text",
     "numeric",
     "bigint",
@@ -28,8 +28,10 @@ const COLUMN_TYPES: [&str; 13] = [
     "double precision",
     "boolean",
     "timestamptz",
+    "timestamptz_s",
     "timestamptz_ms",
     "date",
+    "date_s",
     "date_ms",
     "uuid",
     "bytea",
@@ -45,6 +47,8 @@ pub struct Options {
     pub tables: Vec<(TableName, Selection)>,
     /// The table for what the destination refuses; absent: that stops the sink.
     pub failure_table: Option<TableName>,
+    /// Whether an omitted attribute may be one that no item has.
+    pub omits_absent: bool,
     /// Whether to begin anew, whatever progress is saved.
     pub copies_again: bool,
     /// Where a table begins that has no saved progress.
@@ -107,12 +111,12 @@ impl Column {
     /// Its type in SQL. What was read from a destination is not trusted to be one.
     pub(crate) fn kind(&self) -> &'static str {
         let kind = COLUMN_TYPES.into_iter().find(|kind| *kind == self.kind).unwrap_or("text");
-        kind.trim_end_matches(MILLISECONDS)
+        TIME_UNITS.iter().find_map(|(end, _)| kind.strip_suffix(end)).unwrap_or(kind)
     }
 
-    /// Whether all numbers are milliseconds since 1970.
-    pub(crate) fn is_in_milliseconds(&self) -> bool {
-        self.kind.ends_with(MILLISECONDS)
+    /// How many of its numbers make a second; `None`: its type names no unit of time.
+    pub(crate) fn units_per_second(&self) -> Option<u32> {
+        TIME_UNITS.iter().find(|(end, _)| self.kind.ends_with(end)).map(|(_, units)| *units)
     }
 }
 
@@ -154,7 +158,7 @@ impl Selection {
     /// Whether it has only options that version 0.4 knows.
     pub(crate) fn is_of_version_0_4(&self) -> bool {
         let Self { filters, columns, format, .. } = self.clone();
-        let has_known_types = columns.iter().all(|column| !column.is_in_milliseconds());
+        let has_known_types = columns.iter().all(|column| column.units_per_second().is_none());
         has_known_types && *self == Self { filters, columns, format, ..Self::default() }
     }
 

@@ -63,11 +63,6 @@ pub(crate) trait Destination {
         Ok(false)
     }
 
-    /// Whether deleting a row of some mirror may delete rows of this one.
-    async fn deletions_cascade_to(&self, _table: usize) -> Result<bool, Error> {
-        Ok(false)
-    }
-
     /// Becomes the one writer of the tables, and makes what they need. `None`: another process is active; try again.
     async fn acquire(&self) -> Result<Option<Vec<Progress>>, Error>;
 

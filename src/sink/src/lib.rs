@@ -18,14 +18,13 @@
 
 mod address;
 mod buffer;
-mod cascades;
 mod change;
 mod definition;
-mod deletions;
 mod destination;
 mod failures;
 mod lease;
 mod lost_rows;
+mod omissions;
 mod process;
 mod progress;
 mod refusals;

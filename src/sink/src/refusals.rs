@@ -118,12 +118,6 @@ impl Refusals {
         self.refused_max > 0 && self.streak.len() >= self.refused_max
     }
 
-    /// Drops the refused changes of a key, because a deletion has replaced them.
-    pub(crate) fn forget(&mut self, key: &Key) {
-        assert!(self.is_mirror, "only in a mirror does a change replace the earlier ones");
-        self.held.remove(key);
-    }
-
     /// Whether the held changes must wait, because the destination counts as broken.
     pub(crate) fn is_destination_broken(&self) -> bool {
         let is_suspect =

@@ -24,7 +24,7 @@ pub(crate) struct Sentinels {
     checked: Option<Instant>,
     /// Whether the sink has deleted rows since the last commit, so that a missing sentinel may be its own work.
     has_deleted: bool,
-    /// Whether the next commit must look for new sentinels. A deletion can cascade to other tables, so this holds for all.
+    /// Whether the next commit must look for new sentinels.
     is_renewal_due: bool,
 }
 
@@ -89,14 +89,14 @@ impl Sentinels {
         destination: &dyn Destination,
         progress: &mut [Progress],
     ) -> Result<Option<usize>, Error> {
-        let has_deleted = std::mem::take(&mut self.has_deleted);
+        self.has_deleted = false;
         if !std::mem::take(&mut self.is_renewal_due) {
             return Ok(None);
         }
         let found = existing(destination, progress).await?;
         for (table, found) in found.iter().enumerate() {
             let has_lost_all = found.is_empty() && !progress[table].sentinels.is_empty();
-            if has_lost_all && !(has_deleted && destination.deletions_cascade_to(table).await?) {
+            if has_lost_all {
                 return Ok(Some(table));
             }
         }

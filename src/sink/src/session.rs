@@ -15,6 +15,7 @@ use crate::{
     destination::Destination,
     failures::{self, Failures},
     lost_rows::{self, RetryCount},
+    omissions,
     process::{Process, RETRY_DELAY},
     progress::{DueCopy, Progress, check_tables_of_standby},
     retry::Page,
@@ -45,7 +46,6 @@ enum Break {
     End(SessionEnd),
     Gap(usize),
     Emptied(usize),
-    NeedsCopy { table: usize, cause: String },
     Failed(Error),
 }
 
@@ -62,12 +62,25 @@ impl Session<'_> {
         if let Some(table) = &self.process.options.failure_table {
             failures::prepare(self.process.client, table).await?;
         }
+        self.check_omissions().await?;
         let Some(saved) = self.acquire().await? else { return Ok(SessionEnd::Done(End::CaughtUp)) };
         tokio::select! {
             end = self.follow(&saved) => end,
             error = keep_alive(self.destination) => Err(error),
             () = self.until_retry_is_due(&saved) => Ok(SessionEnd::Again),
         }
+    }
+
+    /// This comes before anything is saved, so that a corrected command simply begins.
+    async fn check_omissions(&self) -> Result<(), Error> {
+        let Process { client, options, .. } = self.process;
+        for (at, table) in self.tables.iter().enumerate().filter(|_| !options.omits_absent) {
+            if !table.selection.omitted.is_empty() {
+                let saved = self.destination.load(at).await?;
+                omissions::check(client, table, saved.as_ref().map(|saved| &saved.table)).await?;
+            }
+        }
+        Ok(())
     }
 
     fn failures<'b>(&'b self, progress: &'b Progress) -> Option<Failures<'b>> {
@@ -348,7 +361,6 @@ impl Session<'_> {
                 return Err(gap_in_messages(&self.tables[at]));
             }
             Break::Gap(at) => (at, missed(&self.tables[at])),
-            Break::NeedsCopy { table, cause } => (table, cause),
             Break::Emptied(at) => {
                 (at, format!("somebody has emptied the mirror of table {}", self.tables[at].name))
             }
@@ -452,7 +464,6 @@ impl Session<'_> {
             };
             match executed {
                 Executed::Emptied(table) => return Ok(Break::Emptied(table)),
-                Executed::NeedsCopy { table, cause } => return Ok(Break::NeedsCopy { table, cause }),
                 Executed::Refusing(why) => return Ok(Break::End(SessionEnd::Refusing(why))),
                 Executed::Committed if is_caught_up => {
                     if let Some(end) = self.on_caught_up(saved, writer).await? {

@@ -12,9 +12,7 @@ use watertable_core::model::TableName;
 use crate::{
     Error, Kind, Options, Phase, Status,
     buffer::{Checkpoint, Step},
-    cascades,
     change::{Change, Key},
-    deletions::Deletions,
     destination::{Destination, Written},
     failures::Failures,
     progress::{DueCopy, Progress},
@@ -40,11 +38,6 @@ pub(crate) enum Executed {
     Deferred,
     /// Somebody has emptied the mirror of this table.
     Emptied(usize),
-    /// The mirror of this table cannot be brought up to date by its changes.
-    NeedsCopy {
-        table: usize,
-        cause: String,
-    },
     /// The destination refuses all items of a table, for this reason.
     Refusing(String),
 }
@@ -61,7 +54,6 @@ pub(crate) struct Writer<'a> {
     refusals: Vec<Refusals>,
     /// The failures that are tried again once the sink has caught up.
     retries: Vec<Option<Page>>,
-    deletions: Vec<Deletions>,
     sentinels: Sentinels,
     has_uncommitted: bool,
     /// When the last commit was that had caught up.
@@ -90,7 +82,6 @@ impl<'a> Writer<'a> {
             status,
             destination,
             refusals: progress.iter().map(refusals).collect(),
-            deletions: progress.iter().map(|_| Deletions::default()).collect(),
             progress,
             committed,
             retries,
@@ -122,21 +113,6 @@ impl<'a> Writer<'a> {
         for (table, changes) in changes.into_iter().enumerate() {
             self.write_all(table, changes).await?;
         }
-        let endangered = cascades::find_endangered_row(self.destination, &self.refusals).await?;
-        let are_deletions_due = (commit.is_some() || self.holds_too_much()) && endangered.is_none();
-        for table in 0..self.progress.len() {
-            let is_early = !are_deletions_due;
-            if is_early && !self.deletions[table].is_full() {
-                continue;
-            }
-            if is_early
-                && cascades::may_pass_through_mirror(self.destination, table, self.progress.len()).await?
-            {
-                return self.leave_deletions_to_copy(table);
-            }
-            let deletions = self.deletions[table].take();
-            self.write_judged(table, &deletions).await?;
-        }
         let must_decide = is_caught_up || self.holds_too_much();
         let options = self.options;
         match (&options.failure_table, self.refusing_table()) {
@@ -146,16 +122,6 @@ impl<'a> Writer<'a> {
                 return Ok(Executed::Refusing(self.explain_streak(table)));
             }
             (Some(_), Some(_)) => {}
-            (Some(_), None) if let Some((table, key)) = endangered => {
-                if must_decide {
-                    let why = self.explain_danger(table, &key);
-                    return if options.until_idle {
-                        Err(Error::Stopped(why))
-                    } else {
-                        Ok(Executed::Refusing(why))
-                    };
-                }
-            }
             (Some(failure_table), None) => self.set_aside(failure_table).await?,
         }
         let Some(checkpoints) = commit.filter(|_| self.held().next().is_none()) else {
@@ -196,37 +162,12 @@ impl<'a> Writer<'a> {
         if let Some(page) = self.retries[table].as_mut().filter(|_| self.options.address.kind.is_mirror()) {
             changes.iter().for_each(|change| page.on_superseded(&change.key));
         }
-        if self.options.address.kind.is_transactional() {
-            // A deletion replaces a refused change at once. Otherwise each of the two would wait for the other.
-            for deletion in changes.iter().filter(|change| change.body.is_none()) {
-                self.refusals[table].forget(&deletion.key);
-            }
-            changes = self.deletions[table].hold_back(changes);
-        }
         self.write_judged(table, &changes).await?;
         self.status.send_modify(|status| {
             status.tables[table].add(Count::Copied, copied);
             status.tables[table].add(Count::Changes, count - copied);
         });
         Ok(())
-    }
-
-    /// For deletions that can neither wait in memory nor be written yet. A new copy needs no memory for them, because it deletes
-    /// the rows that it has not brought, after all other writes.
-    fn leave_deletions_to_copy(&self, table: usize) -> Result<Executed, Error> {
-        let progress = &self.progress[table];
-        let cause = format!(
-            "table {} has more deletions than the sink can hold back, and they could cascade through another mirror",
-            progress.table.name
-        );
-        let is_being_copied = progress.resolved_ms.is_none();
-        if is_being_copied {
-            return Err(Error::Stopped(format!(
-                "{cause}. These deletions came during a copy. Start again when fewer items are being deleted, or give the \
-                 foreign keys between mirrors ON DELETE NO ACTION"
-            )));
-        }
-        Ok(Executed::NeedsCopy { table, cause })
     }
 
     /// Writes changes whose refusals tell whether the destination is broken.
@@ -317,20 +258,6 @@ impl<'a> Writer<'a> {
             "{} has refused too many items of table {} in a row, so the sink takes it for broken, and waits. If the items are at \
              fault, give --max-refused 0 to put them into the failure table. The last error: {cause}",
             self.options.address, self.progress[table].table.name,
-        )
-    }
-
-    fn explain_danger(&self, table: usize, key: &Key) -> String {
-        let definition = &self.progress[table].table;
-        let held = self.refusals[table].held().find(|held| held.change.key == *key);
-        let cause = held.map_or("", |held| &held.cause);
-        format!(
-            "{} refuses the item {} of table {}, and the sink cannot go on until the item is corrected or deleted. A deletion \
-             could otherwise cascade to the item's outdated row, and on to the rows that refer to that row. To have such items \
-             set aside, give the mirror's foreign keys ON DELETE NO ACTION. The error: {cause}",
-            self.options.address,
-            key.show(&definition.key),
-            definition.name,
         )
     }
 

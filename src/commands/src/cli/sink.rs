@@ -58,6 +58,9 @@ pub(super) struct Arguments {
     /// Leave a top-level attribute out. With several tables, name the table.
     #[arg(long, value_name = "[TABLE.]ATTRIBUTE")]
     omit: Vec<String>,
+    /// Accept an --omit of an attribute that no item has yet.
+    #[arg(long, requires = "omit")]
+    omit_absent: bool,
     /// Give a top-level attribute another name in the destination. With several tables, name the table.
     #[arg(long, value_name = "[TABLE.]ATTRIBUTE=NAME")]
     rename: Vec<String>,
@@ -178,6 +181,7 @@ impl Ends {
             address: self.address()?,
             tables: self.tables(selection)?,
             failure_table: failure_table.transpose()?,
+            omits_absent: false,
             copies_again: false,
             start: Start::Snapshot,
             refused_max: REFUSED_MAX_DEFAULT,
@@ -243,12 +247,10 @@ fn of_attribute<'a>(
             "--{flag} {value} names the table as the destination does: give its name in Watertable, or no name"
         )));
     }
-    if rest.contains('.') {
-        eprintln!("warning: in --{flag} {value}, a dot is taken for a part of the attribute's name");
-    }
-    if rest.contains(',') {
+    // The sink checks the names of --omit against the items.
+    if flag != "omit" && rest.contains(['.', ',']) {
         eprintln!(
-            "warning: in --{flag} {value}, a comma is taken for a part of the attribute's name. Repeat --{flag} for each attribute"
+            "warning: in --{flag} {value}, a dot or a comma is taken for a part of the attribute's name"
         );
     }
     Ok((selection, rest))
@@ -276,6 +278,7 @@ impl Arguments {
         }
         self.select(&mut options.tables)?;
         Ok(Options {
+            omits_absent: self.omit_absent,
             copies_again: self.copy_again,
             start: if self.no_copy { Start::Latest } else { self.from.unwrap_or(options.start) },
             refused_max: self.max_refused,

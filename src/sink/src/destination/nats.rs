@@ -70,7 +70,8 @@ impl From<Rejection> for Error {
 
 impl JetStream {
     async fn connect(address: &Address) -> Result<Self, Error> {
-        address.allow_parameters(&["replicas"])?;
+        address.allow_parameters(&["replicas", "tls"])?;
+        address.require_tls_for_secret(address.user.is_some() || address.password.is_some())?;
         let replicas = address.parameters.get("replicas").map_or(Some(1), |it| it.parse().ok());
         let replicas = replicas
             .filter(|it| (1..=5).contains(it))

@@ -4,6 +4,7 @@ mod certificates;
 mod connection;
 mod curves;
 mod passfile;
+mod passwords;
 mod sql;
 mod tls;
 mod violations;
@@ -135,6 +136,22 @@ impl<'a> Postgres<'a> {
         Ok(())
     }
 
+    /// Errors: a foreign key deletes or changes rows of a mirror, which would then differ from its table.
+    ///
+    /// Nobody can add a foreign key to a table that an open transaction has written, so a check before the commit is enough.
+    async fn refuse_cascades(&self) -> Result<(), Error> {
+        let query = "SELECT conname::text, conrelid::regclass::text FROM pg_constraint \
+                     WHERE contype = 'f' AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')) \
+                     AND conrelid IN (SELECT to_regclass(name) FROM unnest($1::text[]) AS name) LIMIT 1";
+        let relations: Vec<_> = self.statements.iter().map(|it| &it.relation).collect();
+        let Some(row) = self.connection.client.query_opt(query, &[&relations]).await? else { return Ok(()) };
+        let (name, mirror): (String, String) = (row.try_get(0)?, row.try_get(1)?);
+        Err(Error::Stopped(format!(
+            "the foreign key {name} would delete or change rows of the mirror {mirror} that its table still has. Give it \
+             ON DELETE NO ACTION and ON UPDATE NO ACTION, and start again"
+        )))
+    }
+
     /// The lock of a table does not depend on the name of its mirror, because the progress does not either.
     fn lock_of(schema: &str, table: &Table) -> i64 {
         lock_id(&sql::relation(schema, table.name.as_str()))
@@ -175,12 +192,6 @@ impl Destination for Postgres<'_> {
     async fn has_dependent_rows(&self, table: usize) -> Result<bool, Error> {
         let query =
             "SELECT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND confrelid = to_regclass($1))";
-        let relation = &self.statements[table].relation;
-        Ok(self.connection.client.query_one(query, &[relation]).await?.try_get(0)?)
-    }
-
-    async fn deletions_cascade_to(&self, table: usize) -> Result<bool, Error> {
-        let query = "SELECT EXISTS (SELECT FROM pg_constraint WHERE confdeltype = 'c' AND conrelid = to_regclass($1))";
         let relation = &self.statements[table].relation;
         Ok(self.connection.client.query_one(query, &[relation]).await?.try_get(0)?)
     }
@@ -331,6 +342,7 @@ impl Destination for Postgres<'_> {
     async fn commit(&self, progress: &[Progress]) -> Result<(), Error> {
         let Connection { client, schema, .. } = &self.connection;
         self.begin().await?;
+        self.refuse_cascades().await?;
         let relations: Vec<_> = self.statements.iter().map(|it| &it.relation).collect();
         let revisions = self.revisions.replace_with(|revisions| revisions.iter().map(|it| it + 1).collect());
         let texts: Vec<_> = progress.iter().map(Progress::encode).collect();

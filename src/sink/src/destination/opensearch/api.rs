@@ -54,7 +54,8 @@ pub(crate) struct Api {
 
 impl Api {
     pub(crate) fn new(address: &Address) -> Result<Self, Error> {
-        address.allow_parameters(&[])?;
+        address.allow_parameters(&["tls"])?;
+        address.require_tls_for_secret(address.password.is_some())?;
         let is_name = address
             .path
             .bytes()

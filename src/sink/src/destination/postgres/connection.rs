@@ -11,13 +11,13 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::{passfile, sql, tls::Tls};
+use super::{passfile, passwords, sql, tls::Tls};
 use crate::{Address, Error, destination::is_of_tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a machine may be silent. A statement may take any time.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-const DEFAULT_PORT: u16 = 5432;
+pub(super) const DEFAULT_PORT: u16 = 5432;
 
 pub(crate) struct Connection {
     pub(super) client: Client,
@@ -31,8 +31,16 @@ impl Connection {
         let mut address = address.clone();
         let schema = address.parameters.remove("schema");
         schema.as_deref().map_or(Ok(()), sql::check_name)?;
-        let tls = Tls::take_from(&mut address)?;
+        let mut given = address.clone();
+        let mut tls = Tls::take_from(&mut address, false)?;
         let mut config = config_of(&mut address)?;
+        // Whoever names a mode has chosen how far the server is trusted.
+        let guards_password = !given.parameters.contains_key("sslmode") && config.get_password() != Some(b"");
+        if guards_password && !passwords::is_local(&config) {
+            tls = Tls::take_from(&mut given, true)?;
+        } else if guards_password && tls.may_fall_back {
+            passwords::refuse_clear_text(&config).await?;
+        }
         let time_limit = CONNECT_TIMEOUT * (1 + config.get_hosts().len() as u32);
         let late = |_| Error::Unavailable(format!("{address} does not answer"));
         let (client, driver) = timeout(time_limit, connect(&mut config, tls)).await.map_err(late)??;

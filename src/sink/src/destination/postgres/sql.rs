@@ -93,20 +93,21 @@ fn lifted(row: &str, column: &Column, cast_function: Option<&str>) -> String {
             format!("CASE WHEN {is_string} THEN decode({text}, 'base64') ELSE {refusal} END")
         }
         "timestamptz" | "date" => {
-            let has_digits = |most: u8| {
-                format!("jsonb_typeof({json}) = 'number' AND {text} ~ '^-?[0-9]{{1,{most}}}([.]|$)'")
+            // A number of seconds with more digits would be after the year 5000.
+            let from_number = |units: u32| {
+                let most = 11 + units.ilog10();
+                format!(
+                    "WHEN jsonb_typeof({json}) = 'number' AND {text} ~ '^-?[0-9]{{1,{most}}}([.]|$)' \
+                     THEN to_timestamp({text}::float8 / {units})::{kind}"
+                )
             };
-            // As seconds, a number of 12 digits would be after the year 5000.
-            let is_seconds = if column.is_in_milliseconds() { "false".to_owned() } else { has_digits(11) };
+            let why = format!("not ISO 8601, nor a number in the unit of a type {kind}_s or {kind}_ms: ");
             // PostgreSQL would also take "now" and "01/02/03".
             format!(
-                "CASE WHEN {is_seconds} THEN to_timestamp({text}::float8)::{kind} \
-                 WHEN {} THEN to_timestamp({text}::float8 / 1000)::{kind} WHEN {text} ~ '^[0-9]{{4}}-' THEN {} ELSE {} END",
-                has_digits(14),
+                "CASE {} WHEN {text} ~ '^[0-9]{{4}}-' THEN {} ELSE {} END",
+                column.units_per_second().map(from_number).unwrap_or_default(),
                 cast(&text),
-                cast(&format!(
-                    "('neither ISO 8601 nor a number (N) of seconds or milliseconds: ' || {text})"
-                )),
+                cast(&format!("('{why}' || {text})")),
             )
         }
         _ => cast(&text),

@@ -29,13 +29,14 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Takes the parameters about TLS out of an address.
-    pub(super) fn take_from(address: &mut Address) -> Result<Self, Error> {
+    /// Takes the parameters about TLS out of an address. `must_verify`: whether it verifies the server if they name no mode.
+    pub(super) fn take_from(address: &mut Address, must_verify: bool) -> Result<Self, Error> {
         let file = address.parameters.remove("sslrootcert");
         let demands_tls = address.ca.is_some();
         let has_authorities = file.is_some() || demands_tls;
         let name = address.parameters.remove("sslmode");
-        let name = name.as_deref().unwrap_or(if has_authorities { "verify-full" } else { "prefer" });
+        let name =
+            name.as_deref().unwrap_or(if has_authorities || must_verify { "verify-full" } else { "prefer" });
         let mode = match name {
             "disable" | "allow" | "prefer" if demands_tls => {
                 return Err(Error::Invalid(format!("--to-ca demands TLS, but sslmode is {name}")));
