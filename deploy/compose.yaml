@@ -1,10 +1,13 @@
 # Three nodes on one machine, to try out a cluster. In production, use three machines.
 #
+#   export WATERTABLE_CLUSTER_SECRET=$(openssl rand -hex 32) WATERTABLE_ACCESS_KEY=admin:$(openssl rand -hex 20)
 #   docker compose -f deploy/compose.yaml up --build --detach
 #   docker compose -f deploy/compose.yaml run --rm client cluster status
 #   docker compose -f deploy/compose.yaml run --rm client table create airports --key iata:S --stream NEW_AND_OLD_IMAGES
 #
-# From the host, use http://127.0.0.1:8000 with the access key `local` and the secret `local`. That is a proxy, so any node
+# Keep the two variables, for example in deploy/.env: later commands need them.
+#
+# From the host, use http://127.0.0.1:8000 with that access key. That is a proxy, so any node
 # may be stopped. The nodes' own addresses exist only inside this network, so run `watertable` there, as above.
 
 name: watertable
@@ -16,9 +19,9 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   restart: unless-stopped
   environment:
-    # The secret by which the nodes authenticate to each other. In production: openssl rand -hex 32
-    WATERTABLE_CLUSTER_SECRET: ${WATERTABLE_CLUSTER_SECRET:-for-trials-on-one-machine}
-    WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:-local:local}
+    # The secret by which the nodes authenticate to each other.
+    WATERTABLE_CLUSTER_SECRET: ${WATERTABLE_CLUSTER_SECRET:?set it as the top of this file shows}
+    WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:?set it as the top of this file shows}
   stop_grace_period: 30s
 
 # All nodes have the same list to join. So node1 founds the cluster only if all are new, and rejoins if it loses its volume.
@@ -50,7 +53,7 @@ services:
     image: watertable
     profiles: ["client"]
     environment:
-      WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:-local:local}
+      WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:?set it as the top of this file shows}
       WATERTABLE_ENDPOINT: http://node1:8000,http://node2:8000,http://node3:8000
 
 volumes:

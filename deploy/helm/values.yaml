@@ -77,4 +77,8 @@ extraVolumeMounts: []
 extraEnv: []
 
 # More options of `watertable serve`.
-extraArgs: ["--function-deny=metadata"]
+extraArgs: []
+
+# An upgrade is refused while a pod is not ready, because it would stop a second one. With this, it goes on but stops no pod:
+# each pod gets the change when you delete it. Turn it off again once all pods are ready.
+manualRestarts: false

@@ -86,7 +86,7 @@ def test_a_reset_keeps_the_records_in_the_archive(tmp_path):
             ids.append(f"in-{folders}")
             put(node, "long", ids[-1])
             until("records are read from the archive", lambda folders=folders: is_read_from(folders))
-            node.run("backup", "reset")
+            node.run("backup", "reset", "--yes")
 
 
 def test_a_restore_leaves_off_a_later_time_to_live(node):
@@ -128,7 +128,7 @@ def test_a_manifest_that_cannot_be_read_fails_a_restore(tmp_path, harm):
     with Served(tmp_path / "old", *flags) as node:
         name = node.create(items("a"), recovery=True)
         node.back_up(name)
-        node.run("backup", "reset")
+        node.run("backup", "reset", "--yes")
         put(node, name, "b")
         node.back_up(name)
     # Not the file of an upload that the kill has cut short: its name ends in "#1".

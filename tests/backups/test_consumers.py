@@ -111,7 +111,7 @@ def test_a_consumer_is_still_told_that_the_stream_was_off(new_site):
     old = new_site()
     old.create_users()
     assert read(old, "index") == []
-    old.run("stream", "disable", "users")
+    old.run("stream", "disable", "--yes", "users")
     old.sign_up(UNREAD)
     old.run("stream", "enable", "users")
     old.sign_up(NEW)
@@ -128,7 +128,7 @@ def test_a_consumer_is_told_that_a_backup_lacks_its_due_changes(new_site):
     assert read(site, "index") == []
     site.sign_up(UNREAD)
     site.run("backup", "create", "users", "nightly")
-    site.run("table", "delete", "users")
+    site.run("table", "delete", "--yes", "users")
 
     assert "consumer index may lack changes" in site.run("restore", "--backup", "nightly", "--with-triggers")
     site.sign_up(NEW)

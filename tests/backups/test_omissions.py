@@ -49,10 +49,10 @@ def test_a_forgotten_flag_is_made_up_for_by_a_new_restore_from_the_same_source(s
         site.destroy()
         site = new_site()
     else:
-        site.run("table", "delete", "users")
+        site.run("table", "delete", "--yes", "users")
     site.run("restore", "users", "--with-settings")
     site.wait_until_archived()
-    site.run("table", "delete", "users")
+    site.run("table", "delete", "--yes", "users")
 
     refusal = site.run("restore", "users", "--with-triggers", code=1)
     assert "lacks trigger verify, consumer index" in refusal

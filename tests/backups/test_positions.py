@@ -89,7 +89,7 @@ def test_the_readers_of_a_stream_that_was_off_get_what_was_due(new_site, functio
     site.wait_until_archived()
     site.sign_up(WAITING)
     changes = site.stream()
-    site.run("stream", "disable", "users")
+    site.run("stream", "disable", "--yes", "users")
     site.sign_up(["unrecorded"])
     site.destroy()
 

@@ -161,7 +161,7 @@ def test_another_store_heals_what_its_copy_has_missed(store, tmp_path):
         until("it is whole again", lambda: node.backup(missed)["BackupDetails"]["BackupStatus"] == "AVAILABLE")
         assert node.scan(node.restore(missed)) == items(*"ab")
     with node.again(*flags(store, "empty-store")):
-        node.run("backup", "reset")
+        node.run("backup", "reset", "--yes")
         assert node.scan(node.restore(node.back_up(name))) == items(*"abc")
 
 
@@ -218,7 +218,7 @@ def test_undeleting_brings_the_last_state_also_after_a_reset(store, tmp_path):
     with Served(tmp_path, *flags(store, "undeleted")) as node:
         names = [node.create(items("a"), recovery=True) for _ in range(2)]
         node.back_up(names[1])
-        node.run("backup", "reset")
+        node.run("backup", "reset", "--yes")
         for name in names:
             node.back_up(name)
             put(node, name, "b")

@@ -199,7 +199,7 @@ def test_a_restored_trigger_with_another_name_has_the_failed_records(new_site, f
 def test_an_undeleted_trigger_has_the_failed_records(new_site, function):
     site = new_site()
     discard_waiting_users(site, function)
-    site.run("table", "delete", "users")
+    site.run("table", "delete", "--yes", "users")
     site.run("restore", "users", "--with-triggers")
     site.run("trigger", "redrive", "verify")
     assert users_of(function.handled) == EARLY + WAITING

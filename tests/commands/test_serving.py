@@ -78,7 +78,7 @@ def test_deleting_asks_and_triggers_have_names(node):
     trigger = json.loads(node.run("trigger", "pause", "mailer", "--output", "json"))
     assert trigger["triggerId"] in node.run("trigger", "delete", trigger["triggerId"][:3])
     keyboard, terminal = os.openpty()
-    for answer, code, said in [(b"\n", 1, "nothing was deleted"), (b"y\n", 0, "is deleted")]:
+    for answer, code, said in [(b"\n", 1, "nothing was changed"), (b"y\n", 0, "is deleted")]:
         os.write(keyboard, answer)
         assert said in node.run("table", "delete", "asked", terminal=terminal, code=code)
 

@@ -471,7 +471,9 @@ def shop(shared):
     [
         ("label = :red", "ac"),
         ("price = :two", "b"),
-        ("price = :almost_two", "b"),
+        ("price = :almost_two", ""),
+        ("price < :almost_two", "ab"),
+        ("price >= :almost_two", "c"),
         ("code = :byte", "a"),
         ("label <> :red", "bd"),
         ("price <> :two", "acd"),

@@ -125,7 +125,7 @@ async fn without_keys_pages_from_elsewhere_get_nothing_and_secrets_stay_in_files
     fs::set_permissions(&node.data, fs::Permissions::from_mode(0o755)).expect("it is ours");
     node.start(&["--cluster-secret", "another-one-than-before"]);
     until("the stranger being refused", async || {
-        node.log().contains("not the secret of this cluster").then_some(())
+        node.log().contains("does not prove that it knows the secret").then_some(())
     })
     .await;
     let mode = fs::metadata(&node.data).expect("a folder").permissions().mode();

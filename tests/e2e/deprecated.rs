@@ -267,7 +267,10 @@ async fn scripts_of_0_1_load_and_delete() {
     let load = |lines: &str| {
         let file = cluster.root().join("items.jsonl");
         std::fs::write(&file, lines).expect("a file");
-        let line = format!("load {} --table made --key id:S --partitions 1 --output json", file.display());
+        let line = format!(
+            "load {} --table made --key id:S --partitions 1 --last-wins --output json",
+            file.display()
+        );
         let loaded: Value = serde_json::from_str(&script(node, &line, "").stdout).expect("JSON");
         ["items", "batches", "doubles"].map(|member| loaded[member].as_u64().expect("a count"))
     };
@@ -275,7 +278,4 @@ async fn scripts_of_0_1_load_and_delete() {
     assert!(script(node, "table list", "").stdout.contains("made"), "an empty file creates the table");
     assert_eq!(load("{\"id\":\"a\"}\n{\"id\":\"b\"}\n"), [2, 1, 0]);
     assert!(matches!(load("{\"id\":\"a\",\"n\":1}\n{\"id\":\"a\",\"n\":2}\n"), [2, _, 1]));
-
-    script(node, "table delete made", "the next line of a loop\n");
-    assert!(!script(node, "table list", "").stdout.contains("made"));
 }

@@ -63,6 +63,7 @@ mod rest;
 mod restart;
 mod resuming;
 mod retention;
+mod safety;
 mod splits;
 mod stream;
 mod support;

@@ -282,7 +282,7 @@ async fn stopped_readers_that_have_read_a_stream_lose_nothing_when_it_is_removed
     must(&cluster, &["consumer", "read", "orders", "done", "--until-idle"]);
     triggers::all_delivered(&function, 10, 1).await;
     must(&cluster, &["trigger", "pause", &id]);
-    must(&cluster, &["stream", "disable", "orders"]);
+    must(&cluster, &["stream", "disable", "orders", "--yes"]);
     until("their shards being finished", async || {
         let is_read = client.consumer(&table, "done").await.ok()?.shards[0].phase() == ConsumerPhase::Done;
         (is_read && client.trigger(&id).await.ok()?.shards[0].done).then_some(())
@@ -359,7 +359,7 @@ async fn a_gap_in_the_archive_trims_a_parent_before_its_children() {
     // A reset leaves a gap only if the store has lost the folder.
     let folders = std::fs::read_dir(cluster.nodes[0].data.join("archive")).expect("it has an archive");
     folders.for_each(|it| std::fs::remove_file(it.unwrap().path().join("cluster")).expect("it is marked"));
-    must(&cluster, &["backup", "reset"]);
+    must(&cluster, &["backup", "reset", "--yes"]);
     must(&cluster, &["stream", "retention", "orders", "31d"]); // acknowledged once the children have their new history
     assert_eq!(until("a reading", count).await, 2, "nothing is trimmed while no log is to be cut");
     triggers::put(&client, &table, "key", 2).await;

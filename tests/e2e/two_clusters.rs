@@ -83,7 +83,18 @@ async fn the_status_and_a_node_that_is_told_to_join_say_that_they_are_two() {
     both.kill(1);
     both.nodes[1].join = vec![both.nodes[0].address.clone()];
     both.start_node(1);
-    until("the node's warning", async || both.nodes[1].log().contains("ANOTHER CLUSTER").then_some(())).await;
-    let (_, said) = run_in(both.root(), &["cluster", "status", "--endpoint", &both.nodes[1].address]);
-    assert!(said.contains(&format!("names another cluster: {}.", both.nodes[0].address)), "{said}");
+    assert_eq!(both.nodes[1].stopped().await.code(), Some(2));
+    assert!(both.nodes[1].log().contains("which is in another cluster"), "{}", both.nodes[1].log());
+}
+
+#[tokio::test]
+async fn a_first_node_on_an_empty_disk_stops_and_its_cluster_goes_on() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.kill(0);
+    fs::remove_dir_all(&cluster.nodes[0].data).expect("its data are removed");
+    cluster.nodes[0].join.clear();
+    cluster.start_node(0);
+    assert_eq!(cluster.nodes[0].stopped().await.code(), Some(2));
+    assert!(cluster.nodes[0].log().contains("a cluster of its own"), "{}", cluster.nodes[0].log());
+    assert!(!cluster.nodes[1].has_ended() && !cluster.nodes[2].has_ended());
 }

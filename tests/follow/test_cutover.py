@@ -50,7 +50,7 @@ def test_a_copy_without_progress_must_be_compared(source, node, copy):
 
 def test_a_deleted_source_must_have_had_no_later_stream(source, node, copy):
     name, _ = copy
-    source.run("stream", "disable", name)
+    source.run("stream", "disable", "--yes", name)
     source.db.update_table(TableName=name, StreamSpecification=STREAM)
     source.active(name)
     source.db.delete_table(TableName=name)
@@ -60,6 +60,6 @@ def test_a_deleted_source_must_have_had_no_later_stream(source, node, copy):
 def test_the_time_to_live_is_the_one_that_the_source_has_at_the_promotion(source, node, copy):
     name, follower = copy
     source.db.update_time_to_live(TableName=name, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
-    source.run("stream", "disable", name)
+    source.run("stream", "disable", "--yes", name)
     follower.ends(1)
     assert node.json("follow", "promote", name)["timeToLiveAttribute"] == "ends"

@@ -157,7 +157,7 @@ def test_a_follower_stops_at_what_it_cannot_follow(source, node, tmp_path):
     with Follower(tmp_path, name, *ends) as follower:
         until("it follows", lambda: follower.is_in("FOLLOWING"))
         source.db.put_item(TableName=name, Item=items("last")[0])
-        source.run("stream", "disable", name)
+        source.run("stream", "disable", "--yes", name)
         assert "its stream is off" in follower.ends(1)
     assert node.scan(name) == items("a", "last")
     assert node.json("follow", "promote", name, "--dry-run")["proof"] == "STREAM_ENDED"

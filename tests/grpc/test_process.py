@@ -126,7 +126,7 @@ def test_a_batch_that_fails_during_a_stop_is_not_skipped(agent):
 def test_a_gap_stops_the_loop_until_the_program_accepts_it(cluster, agent):
     table = create(agent, stream=True)
     assert agent("process", **table, **PROCESS)["calls"] == []
-    cluster.run("stream", "disable", table["table"])
+    cluster.run("stream", "disable", "--yes", table["table"])
     agent("put", **table, item=item("missed", 0))
     cluster.run("stream", "enable", table["table"])
     assert agent.error("process", **table, **PROCESS) == "Gap", "also if no record follows the gap"
@@ -140,7 +140,7 @@ def test_a_removed_stream_is_a_gap_also_without_a_later_one(cluster, agent):
     table = create(agent, stream=True)
     agent("process", **table, **PROCESS)
     agent("put", **table, item=item("missed", 0))
-    cluster.run("stream", "disable", table["table"])
+    cluster.run("stream", "disable", "--yes", table["table"])
     cluster.run("stream", "discard", table["table"], "--yes")
     until("the stream is removed", lambda: not cluster.json("consumer", "list", table["table"])[0]["shards"])
     assert agent.error("process", **table, **PROCESS) == "Gap"

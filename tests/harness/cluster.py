@@ -10,6 +10,8 @@ DOWN_SECONDS = 2
 FLAGS = [
     # Without access keys, a node refuses requests from other origins. DynamoDB accepts them.
     *("--cors", "*"),
+    # Some tables of the tests ask for encryption.
+    "--encrypted-volume",
     # Requests and streams should span partitions and nodes.
     *("--partitions", "4"),
 ]

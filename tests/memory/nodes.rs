@@ -47,6 +47,7 @@ async fn start(join: Vec<String>) -> Node {
         tls: None,
         function_deny: DeniedAddresses::default(),
         insecure_grpc: false,
+        is_volume_protected: true,
         master_keys: None,
         cors: Vec::new(),
         tail_bytes: 1 << 20,

@@ -146,7 +146,7 @@ def test_a_copy_gets_the_time_to_live_of_its_template_when_it_is_promoted(source
         project.apply("--triggers", "none", **resources)
         assert (expiry(node, name), node.scan(name), triggers(node, name)) == (None, [expired], [])
         assert "is a copy" in project.apply("--dry-run", **resources)["warnings"][0]
-        source.run("stream", "disable", name)
+        source.run("stream", "disable", "--yes", name)
         node.run("follow", "promote", name)
     assert expiry(node, name) == "ends"
     assert "was a copy" in project.apply("--dry-run", **resources)["warnings"][0]

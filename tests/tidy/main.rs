@@ -30,12 +30,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("storage", "model partition undo encryption platform"),
     ("rpc", "model expression partition stream catalog"),
     ("threads", "model::id"),
-    ("peers", "model rpc threads"),
+    ("proof", "rpc"),
+    ("peers", "model rpc threads proof"),
     ("http_client", "rpc"),
     ("tls", "catalog rpc"),
     ("raft", "model expression partition stream encryption log storage rpc peers threads"),
     ("sdk", "access rpc http_client"),
-    ("runtime", "model partition::Observer encryption log storage rpc access tls platform sdk threads"),
+    ("runtime", "model partition::Observer encryption log storage rpc access tls platform sdk threads proof"),
     ("objects", "rpc http_client sdk"),
     ("archive", "model partition catalog encryption objects runtime"),
     ("health", "model stream catalog"),
@@ -44,7 +45,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("telemetry", "model platform"),
     (
         "node",
-        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects search platform threads",
+        "model expression partition stream delivery catalog log storage rpc raft runtime health planner access encryption tls telemetry peers http_client archive objects search platform threads proof",
     ),
     ("controller", "model catalog planner rpc partition storage raft health node runtime tls peers"),
     ("recovery", "model partition stream catalog log raft rpc runtime storage node"),
@@ -84,7 +85,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("daemon", "rpc terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink threads",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink threads access::Policy access::User",
     ),
 ];
 

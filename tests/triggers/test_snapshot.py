@@ -346,7 +346,7 @@ def test_a_snapshot_needs_the_right_to_scan(closed_node, hook, tmp_path):
 def test_a_copy_stays_in_order_if_the_stream_is_turned_off_and_on(node, table, hook):
     table.put("anna", version=1)
     trigger = table.create_trigger(hook.url, "--paused", *FROM_SNAPSHOT)
-    node.run("stream", "disable", table.name)
+    node.run("stream", "disable", "--yes", table.name)
     node.run("stream", "enable", table.name)
     table.put("anna", version=2)
     table.put("anna", version=3)

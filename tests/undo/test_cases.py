@@ -41,7 +41,7 @@ def test_a_table_that_was_made_again_does_not_speak_for_the_earlier_one(table):
     table.put("a", n=2)
     assert is_refused(table, since)
     assert "not known" in table.node.run("item", "get", table.name, '{"id":"a"}', "--at", since, code=2)
-    table.node.run("stream", "disable", table.name)
+    table.node.run("stream", "disable", "--yes", table.name)
     assert "has ended" in table.start("stream", "tail", table.name, "--to", "now").communicate()[1]
 
 

@@ -197,7 +197,7 @@ def test_a_stream_that_began_later_than_its_misdated_table_counts_from_its_begin
     Table(node)
     node.restart_with_clock(0)
     table = Table(node)
-    node.run("stream", "disable", table.name)
+    node.run("stream", "disable", "--yes", table.name)
     table.put("a", n=5)
     too_early = mark()
     node.run("stream", "enable", table.name)

@@ -60,14 +60,14 @@ def test_only_the_writes_of_one_key_are_undone(cluster):
     assert sorted(record["keys"]["id"] for record in records) == ["dust", "tea"]
 
 
-def test_a_table_without_writers_has_nothing_to_undo_by_writer(cluster):
+def test_an_undo_by_writer_is_refused_in_a_table_without_writers(cluster):
     cluster.table("plain")
     job = client_of_new_key(cluster, "other-job")
     since = mark()
     put(job, "plain", tea=0)
     command = cluster.command("undo", "plain", "--from", since, "--writer", "other-job", "--yes")
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
-    assert "does not record writers" in done.stderr
+    assert done.returncode == 2 and "does not record writers" in done.stderr
     assert prices_in(job, "plain") == {"tea": 0}
 
 
@@ -79,7 +79,7 @@ def test_a_search_by_writer_warns_of_a_table_without_writers(cluster):
 
 
 @pytest.mark.parametrize("command", [["undo"], ["stream", "tail"]], ids=["undo", "tail"])
-def test_a_range_that_begins_before_writers_were_recorded_gets_a_warning(cluster, command):
+def test_a_range_that_begins_before_writers_were_recorded_is_noticed(cluster, command):
     table = new_name()
     cluster.table(table)
     db = cluster.client(cluster.admin)
@@ -90,7 +90,10 @@ def test_a_range_that_begins_before_writers_were_recorded_gets_a_warning(cluster
     put(db, table, rice=0)
 
     words = [*command, table, "--to", mark(), "--writer", "admin"]
-    assert "the first change of this range names no writer" in warnings_of(cluster, *words, "--from", before)
+    early = cluster.command(*words, "--from", before)
+    done = subprocess.run(early, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    assert "the first change of this range names no writer" in done.stderr
+    assert done.returncode == (2 if command == ["undo"] else 0)
     assert warnings_of(cluster, *words, "--from", after) == ""
 
 

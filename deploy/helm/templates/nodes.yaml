@@ -8,6 +8,14 @@
 {{- if and $archive.location $archive.claim }}
 {{- fail "set only one of archive.location and archive.claim" }}
 {{- end }}
+{{- /* With parallel pods, Kubernetes stops the last pod of an upgrade even if another one is down. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if and .Release.IsUpgrade $running (not .Values.manualRestarts) }}
+{{- $ready := dig "status" "readyReplicas" 0 $running | int }}
+{{- if lt $ready (min $running.spec.replicas .Values.replicas | int) }}
+{{- fail (printf "only %d of %v pods are ready, and an upgrade would stop another one. Wait for them, or set manualRestarts=true" $ready $running.spec.replicas) }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,6 +26,9 @@ spec:
   replicas: {{ .Values.replicas }}
   # After a restart of all, no node is ready before a majority runs.
   podManagementPolicy: Parallel
+  {{- if .Values.manualRestarts }}
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
+  {{- end }}
   # Time for leaders and clients to return before an upgrade stops the next one.
   minReadySeconds: 30
   selector:

@@ -242,6 +242,7 @@ impl Machine {
             function_endpoint: None,
             cluster_secret: Some(Secret::of([0; 4])),
             insecure_grpc: true,
+            is_volume_protected: true,
             token: None,
             tls: None,
             function_deny: Default::default(),

@@ -111,30 +111,25 @@ pub fn parse_moment(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("{text} is not now, a time like 2026-01-31T14:02:00+01:00 or an age like 5m"))
 }
 
-/// Warns if `--writer` cannot select all changes of that writer since a time, because the table has not recorded them.
-pub async fn warn_of_unrecorded_writers(
+/// Says why `--writer` cannot select all changes of that writer since a time, if the table has not recorded them.
+pub async fn unrecorded_writers(
     client: &Client,
     stream_arn: &str,
     from_ms: u64,
-) -> Result<(), Error> {
-    let Some(arn) = StreamArn::parse(stream_arn) else { return Ok(()) };
+) -> Result<Option<&'static str>, Error> {
+    let Some(arn) = StreamArn::parse(stream_arn) else { return Ok(None) };
     // A key that may read the stream need not be allowed to describe the table.
     if client.describe_table(&arn.table).await.is_ok_and(|table| !table.records_writers) {
-        eprintln!(
-            "warning: the table does not record writers, so --writer selects only changes from a time when it did"
-        );
-        return Ok(());
+        return Ok(Some(
+            "the table does not record writers, so --writer selects only changes from a time when it did",
+        ));
     }
     let selection = Some(RecordSelection { from_ms, by_log_time: true, ..RecordSelection::default() });
     let first = Search { stream_arn: stream_arn.to_owned(), selection, limit: 1, ..Search::default() };
     let page = client.search_records(&first).await?;
-    if page.records.first().is_some_and(|(_, record)| record.writer.is_none()) {
-        eprintln!(
-            "warning: the first change of this range names no writer. --writer does not select changes from before the table \
-             recorded writers"
-        );
-    }
-    Ok(())
+    Ok(page.records.first().is_some_and(|(_, record)| record.writer.is_none()).then_some(
+        "the first change of this range names no writer. --writer does not select changes from before the table recorded writers",
+    ))
 }
 
 /// Prints up to `limit` records, oldest first.

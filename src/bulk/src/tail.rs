@@ -89,7 +89,9 @@ async fn tail(global: &Global, client: &Client, arn: &str, arguments: Arguments)
         let search = arguments.search(arn)?;
         if arguments.selection.writer().is_some() {
             let from_ms = search.selection.as_ref().map_or(0, |selection| selection.from_ms);
-            search::warn_of_unrecorded_writers(client, arn, from_ms).await?;
+            if let Some(why) = search::unrecorded_writers(client, arn, from_ms).await? {
+                eprintln!("warning: {why}");
+            }
         }
         return search::run(global, client, search, limit, form).await;
     }

@@ -175,8 +175,9 @@ fn report(
     items: usize,
     differences: &[Difference],
 ) -> Result<(), Error> {
-    let agrees = differences.is_empty() && fold.faults() == 0;
+    let differs = !differences.is_empty() || fold.faults() > 0;
     let compared = if fold.complete_from_ms.is_some() { fold.items() } else { items };
+    let agrees = !differs && (compared > 0 || items == 0);
     let shown = differences.iter().take(SHOWN_MAX);
     if output == Output::Json {
         let image = |item: &Option<Item>| item.as_ref().map(|item| Form::Typed.write(item));
@@ -190,10 +191,10 @@ fn report(
             "completeFromMs": fold.complete_from_ms, "comparedItems": compared,
         }))?;
     } else {
-        let verdict = match agrees {
-            true if compared == 0 && items > 0 => "nothing could be compared",
-            true => "agrees",
-            false => "differs",
+        let verdict = match (agrees, differs) {
+            (true, _) => "agrees",
+            (false, true) => "differs",
+            (false, false) => "nothing could be compared",
         };
         print_line(&format!(
             "{verdict}: the stream has {}, which give {}; the table has {items}",
@@ -229,7 +230,9 @@ fn report(
     if agrees {
         return Ok(());
     }
-    Err(Error::Negative(format!("table {table} does not match its stream")))
+    let why =
+        if differs { "does not match its stream" } else { "has no item that its stream has a record of" };
+    Err(Error::Negative(format!("table {table} {why}")))
 }
 
 /// The beginning of an item, for people.

@@ -42,9 +42,16 @@ impl Client {
         self.call(Method::ROTATE_ACCESS_KEY, Target::Any, &request).await
     }
 
-    /// Deletes the access key with this id or name. Errors: `Rejected` if it does not exist (`Error::is_not_found`).
+    /// Deletes the access key with this id or name. Errors: `Rejected` if it does not exist (`Error::is_not_found`); `Invalid`
+    /// if it is the last one.
     pub async fn delete_access_key(&self, key: &str) -> Result<(), Error> {
-        let request = v1::DeleteAccessKeyRequest { access_key_id: key.to_owned() };
+        let request = v1::DeleteAccessKeyRequest { access_key_id: key.to_owned(), allow_last: false };
+        self.call(Method::DELETE_ACCESS_KEY, Target::Any, &request).await
+    }
+
+    /// The same, even if it is the last key. Each node then accepts all clients on its own machine, and no others.
+    pub async fn delete_last_access_key(&self, key: &str) -> Result<(), Error> {
+        let request = v1::DeleteAccessKeyRequest { access_key_id: key.to_owned(), allow_last: true };
         self.call(Method::DELETE_ACCESS_KEY, Target::Any, &request).await
     }
 

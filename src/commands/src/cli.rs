@@ -5,17 +5,8 @@
 //! exceptions run a node (`serve`, `demo`, `backup drill`, and the rehearsal of `apply`), forward connections (`proxy`), or
 //! read a data directory or an archive directly (`recover`, `key --data`, `backup verify`).
 //!
-//! Commands that destroy much data need a confirmation, which `--yes` gives in advance:
-//!
-//! | Command | Without `--yes` |
-//! |---|---|
-//! | `table delete`, `backup delete`, `backup disable`, `backup reset` | Asks if standard input is a terminal |
-//! | `stream discard` | Always asks |
-//! | `stream retention` | Asks if the change trims records, or may trim some |
-//! | `recover`, `undo` | Only prints what it would do |
-//!
-//! A prompt says what is destroyed, what is kept, and whether the step can be undone. A destructive command that does not ask
-//! says the same in its help.
+//! A step that cannot be undone needs consent (`watertable_terminal::consent`). `recover` and `undo` print their plan instead of a
+//! question.
 //!
 //! Deliberately absent: configuration files for the client.
 //!
@@ -29,6 +20,7 @@ mod cluster;
 mod delivery;
 mod demo;
 mod dev;
+mod expiry;
 mod follow;
 mod headings;
 mod hints;

@@ -76,7 +76,7 @@ pub struct Config {
     pub s3_credentials: CredentialSource,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
     pub function_endpoint: Option<String>,
-    /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`.
+    /// Addresses that triggers must not call: ranges, `private`, `loopback`; `allow-metadata`.
     pub function_deny: Vec<String>,
     /// A PEM file with the certificate for clients, or `self` to have the node make one. If absent: no TLS.
     pub tls: Option<PathBuf>,
@@ -95,7 +95,9 @@ pub struct Config {
     pub kms_credentials: CredentialSource,
     /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
-    /// Origins of web pages that may use this node while it has no access keys (`https://app.example`); `*`: any.
+    /// Whether the operator declares that the data directory is on an encrypted volume.
+    pub encrypted_volume: bool,
+    /// Origins of web pages that may use this node (`https://app.example`); `*`: any.
     pub cors: Vec<String>,
     /// Log level: `error`, `warn`, `info`, `debug`, or a filter of the `tracing` crate.
     pub log: String,
@@ -145,6 +147,7 @@ impl Default for Config {
             former_encryption_key: None,
             kms_credentials: CredentialSource::default(),
             insecure_grpc: false,
+            encrypted_volume: false,
             cors: Vec::new(),
             log: "info".to_owned(),
             log_format: "text".to_owned(),

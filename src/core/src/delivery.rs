@@ -80,7 +80,7 @@ pub use copy::{Copier, CopyNeed, CopyStep, ITEMS_PER_PAGE_MAX, ItemPage};
 pub use event::{DiscardReport, RecordFormat, event_of};
 pub use headers::{Headers, parse_headers};
 pub use lane::{BATCH_BYTES_MAX, Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings};
-pub use mistakes::{Mistake, mistake_in};
+pub use mistakes::mistake_in;
 pub use pattern::{Filter, covers};
 #[cfg(test)]
 pub(crate) use progress::BatchProgress;

@@ -26,7 +26,7 @@ use self::attributes::Alterations;
 pub use self::attributes::{AlteredAttribute, are_back_in, put_back};
 use crate::{
     model::{
-        Corrupt,
+        Corrupt, Writer,
         index::Expiry,
         limits::{TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX},
         lookup::Entries,
@@ -58,6 +58,12 @@ pub enum Error {
     /// Its store has failed, or has no room.
     #[error("the node cannot keep the plan of the undo: {0}")]
     Scratch(String),
+    /// The first selected change of an item is a write of an undo, so the item would get back what that took away.
+    #[error("the range has a write of an earlier undo")]
+    RevertsUndo {
+        /// When it was written, ms since 1970.
+        at_ms: u64,
+    },
     /// An item or a note does not decode.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
@@ -87,6 +93,8 @@ pub enum Outcome {
 pub struct Rules {
     /// Whether parts of transactions may be undone.
     pub allows_partial: bool,
+    /// Whether the writes of an earlier undo may be taken back.
+    pub reverts_undos: bool,
     /// Whether conflicts are put back by attribute, where that is possible.
     pub by_attribute: bool,
     /// The attributes that keep their present values in an item that is put back by attribute, and in the other
@@ -309,6 +317,9 @@ impl Ledger {
         let mut trail = match self.load(&key)? {
             Some(trail) => trail,
             None if !is_selected => return Ok(()),
+            None if !self.rules.reverts_undos && record.writer.as_deref().is_some_and(Writer::is_undo) => {
+                return Err(Error::RevertsUndo { at_ms: record.committed_ms });
+            }
             None => Trail {
                 before: record.old_image.clone(),
                 after: None,

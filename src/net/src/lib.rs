@@ -4,5 +4,6 @@
 
 pub mod http_client;
 pub mod peers;
+pub mod proof;
 pub mod threads;
 pub mod tls;

@@ -45,7 +45,7 @@ use watertable_core::model::{
     limits::RPC_BYTES_MAX,
 };
 use watertable_wire::rpc::{
-    Connector, Presenting, Secrets, channel, is_of_tls,
+    Connector, Presenting, Secrets, channel, connect_error, is_of_tls,
     wire::peer::{
         CallRequest, Frame, Generation, Hello, Member, Message, Ping, message::Body, peer_client::PeerClient,
     },
@@ -64,6 +64,7 @@ pub use self::{
     framing::LINK_MARK,
     links::IncomingLink,
 };
+use crate::proof::is_unproven;
 use crate::threads::GroupThreads;
 
 /// How long a node may take to accept a stream.
@@ -637,11 +638,12 @@ async fn run_call_stream(peer: &Peer, mut client: NodeClient) {
 
 /// Handles the refusal of a connection by another node.
 fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Status) {
-    let reason = status.message();
+    let unproven = connect_error(status).filter(|why| is_unproven(*why)).map(ToString::to_string);
+    let reason = unproven.as_deref().unwrap_or(status.message());
     let advice = match status.code() {
         Code::NotFound => return drop(shared.expelled.send_replace(Some(reason.to_owned()))),
         Code::FailedPrecondition => None,
-        code if code == Code::PermissionDenied || is_of_tls(status) => Some(
+        code if code == Code::PermissionDenied || is_of_tls(status) || unproven.is_some() => Some(
             "The two nodes may differ in --tls, or in the cluster's secret. If all nodes refuse this one, check its \
              --cluster-secret, and the secret in its node.json",
         ),

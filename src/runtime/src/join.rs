@@ -2,10 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tonic::{Code, Request};
 use watertable_core::model::{format, id::NodeId};
-use watertable_net::tls::{Invitation, connector_with};
+use watertable_net::{
+    proof::{Challenger, Random, is_unproven},
+    tls::{Invitation, connector_with},
+};
 use watertable_wire::rpc::{
     Connector, Presenting, Secret, Secrets, channel, connect_error, describe_connect_error, is_of_tls,
     wire::peer::{JoinRequest, JoinResponse, peer_client::PeerClient},
@@ -42,6 +48,8 @@ pub struct Joining {
     pub secret: Option<Secret>,
     /// Whether it uses TLS.
     pub has_tls: bool,
+    /// For its challenges.
+    pub random: Random,
 }
 
 impl Joining {
@@ -82,6 +90,12 @@ impl Joining {
                             return Err(ended(last));
                         }
                         match connect_error(&status) {
+                            Some(why) if is_unproven(why) => {
+                                return Err(ended(format!(
+                                    "{target} does not prove that it knows the secret of this cluster. It has another secret, \
+                                     needs --tls, or runs an older version"
+                                )));
+                            }
                             Some(why) => last = describe_connect_error(target, why),
                             None => ended = JoinError::Unknown,
                         }
@@ -104,7 +118,15 @@ impl Joining {
         below: Arc<dyn Connector>,
     ) -> Result<Arc<dyn Connector>, String> {
         Ok(match (self.has_tls, &self.token, secret) {
-            (false, None, _) => below,
+            (false, None, None) => below,
+            (false, None, Some(secret)) => Arc::new(Challenger {
+                plain: below,
+                secure: None,
+                cluster_id: String::new(),
+                secrets: watch::channel(secret.clone().into()).1,
+                is_understood: Arc::new(|| true),
+                random: self.random.clone(),
+            }),
             (false, Some(_), _) => {
                 return Err("a token is sent only over TLS: start this node with --tls".to_owned());
             }

@@ -10,6 +10,7 @@ mod evaluate;
 mod json;
 mod loops;
 mod members;
+mod policies;
 mod tables;
 mod triggers;
 mod unknown;

@@ -7,7 +7,7 @@ use crate::{
     document::Node,
     evaluate::Scope,
     members::{self, OF_INDEX, OF_VECTOR_INDEX},
-    typed, unknown,
+    policies, typed, unknown,
 };
 
 /// Properties that `CreateTable` takes as they are.
@@ -24,7 +24,8 @@ const SAME: [&str; 10] = [
     "DeletionProtectionEnabled",
 ];
 /// Properties that have another form in the API.
-const CONVERTED: [&str; 7] = [
+const CONVERTED: [&str; 8] = [
+    "ResourcePolicy",
     "TableName",
     "TimeToLiveSpecification",
     "PointInTimeRecoverySpecification",
@@ -35,11 +36,11 @@ const CONVERTED: [&str; 7] = [
 ];
 
 /// What the first replica of a global table gives to the table.
-const OF_REPLICA: [&str; 4] =
-    ["Tags", "TableClass", "DeletionProtectionEnabled", "PointInTimeRecoverySpecification"];
+const OF_REPLICA: [&str; 5] =
+    ["Tags", "ResourcePolicy", "TableClass", "DeletionProtectionEnabled", "PointInTimeRecoverySpecification"];
 
 /// Properties of AWS that are left out, and are known to define no index.
-const WITHOUT_EFFECT: [&str; 10] = [
+const WITHOUT_EFFECT: [&str; 9] = [
     "ContributorInsightsSpecification",
     "GlobalTableWitnesses",
     "ImportSourceSpecification",
@@ -47,7 +48,6 @@ const WITHOUT_EFFECT: [&str; 10] = [
     "MultiRegionConsistency",
     "ReadOnDemandThroughputSettings",
     "ReadProvisionedThroughputSettings",
-    "ResourcePolicy",
     "WriteOnDemandThroughputSettings",
     "WriteProvisionedThroughputSettings",
 ];
@@ -67,6 +67,8 @@ pub struct Table {
     pub expiry: Option<Value>,
     /// That of `UpdateContinuousBackups`.
     pub recovery: Option<Value>,
+    /// The document of its resource policy.
+    pub policy: Option<Value>,
     /// The lines of its properties.
     pub lines: Vec<(String, usize)>,
     /// The names that are left out although they may be meant to define an index, each with its line.
@@ -143,6 +145,7 @@ impl Table {
     fn set(&mut self, name: &str, value: Value) {
         match name {
             "TableName" => {}
+            "ResourcePolicy" => self.policy = Some(policies::document(&value)),
             "TimeToLiveSpecification" => self.expiry = Some(value),
             "PointInTimeRecoverySpecification" => self.recovery = Some(value),
             "StreamSpecification" => {
@@ -245,7 +248,10 @@ fn evaluate(scope: &Scope<'_>, property: &str, node: &Node, wanted: &mut Wanted)
     };
     let is_there = |value: &Result<Value, Fault>| !matches!(value, Ok(Value::Null));
     match property {
-        "StreamSpecification" => scope.part(node, &["StreamViewType"]),
+        "StreamSpecification" => {
+            policies::check_of_stream(scope, node)?;
+            scope.part(node, &["StreamViewType"])
+        }
         "SSESpecification" => {
             let mut value = scope.part(node, &["SSEEnabled", "SSEType"])?;
             if value.is_object() {

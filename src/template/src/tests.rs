@@ -266,7 +266,7 @@ Resources:
       BillingMode: PAY_PER_REQUEST
       ProvisionedThroughput: {ReadCapacityUnits: 0, WriteCapacityUnits: 0}
       SSESpecification: {SSEEnabled: true, KMSMasterKeyId: !ImportValue key}
-      StreamSpecification: {StreamViewType: KEYS_ONLY, ResourcePolicy: !ImportValue policy}
+      StreamSpecification: {StreamViewType: KEYS_ONLY}
       Tags: [{Key: cost, Value: '{{resolve:ssm:/cost}}'}, {Key: team, Value: red}]
   Feed:
     Type: AWS::Lambda::EventSourceMapping
@@ -395,4 +395,21 @@ Resources:
 ";
     let create = &read_with(text, &[]).unwrap().tables[0].create;
     assert_eq!(create["AttributeDefinitions"], json!([{ "AttributeName": "id", "AttributeType": "S" }]));
+}
+
+#[test]
+fn no_deny_of_a_resource_policy_is_left_out() {
+    let read = |properties: &str| {
+        let policy =
+            "ResourcePolicy: {PolicyDocument: {Statement: [{Effect: Deny, Resource: !GetAtt Notes.Arn}]}}";
+        let properties = properties.replace("POLICY", policy);
+        read_with(
+            &format!("Resources: {{Notes: {{Type: AWS::DynamoDB::Table, Properties: {{{properties}}}}}}}"),
+            &[],
+        )
+    };
+    let policy = read("POLICY").unwrap().tables[0].policy.clone().unwrap();
+    assert!(policy["Statement"][0]["Resource"].as_str().unwrap().ends_with(":table/Notes"));
+    assert!(read("StreamSpecification: {StreamViewType: KEYS_ONLY, POLICY}").is_err());
+    assert!(read("ResourcePolicy: !ImportValue policy").is_err());
 }

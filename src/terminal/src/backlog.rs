@@ -1,14 +1,11 @@
 //! The rule that no command cuts a trigger or a consumer off from its unread records in silence.
 
-use std::{
-    fmt,
-    io::{self, IsTerminal},
-};
+use std::fmt;
 
 use watertable_client::{Consumer, ConsumerShard, Trigger, TriggerShard};
 use watertable_core::delivery::covers;
 
-use super::{Error, output::confirm, time};
+use super::{Error, consent::require_consent, time};
 
 /// What a narrower filter does to a backlog.
 pub const NARROWED: &str = "Its function never gets those that do not match the new filter.";
@@ -115,14 +112,6 @@ impl fmt::Display for Backlog {
         };
         write!(f, "{reader} has {count}, up to {} old.", time::short_duration(self.oldest_ms))
     }
-}
-
-/// Asks at a terminal whether to go on despite a loss. Without a terminal, it refuses.
-pub fn require_consent(loss: &str) -> Result<(), Error> {
-    if !io::stdin().is_terminal() {
-        return Err(Error::Negative(format!("{loss} Nothing was changed: give --yes to go on.")));
-    }
-    if confirm(loss)? { Ok(()) } else { Err(Error::Negative("nothing was changed".to_owned())) }
 }
 
 #[cfg(test)]

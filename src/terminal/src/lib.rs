@@ -12,6 +12,7 @@
 #![cfg_attr(not(test), warn(unreachable_pub))]
 
 pub mod backlog;
+pub mod consent;
 pub mod error;
 pub mod escape;
 pub mod filters;

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     Error,
-    escape::{Escaping, escape, escape_lines},
+    escape::{Escaping, escape},
 };
 
 /// The output format.
@@ -89,17 +89,6 @@ pub fn print_lines(text: &str) -> io::Result<()> {
     let mut out = lines();
     writeln!(out, "{text}")?;
     out.flush()
-}
-
-/// Asks the user, on standard error, whether to go on.
-pub fn confirm(question: &str) -> io::Result<bool> {
-    if write!(io::stderr(), "{}\nGo on? [y/N] ", escape_lines(question)).is_err() {
-        // Nobody can agree to a question that was not shown.
-        return Ok(false);
-    }
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
 }
 
 /// Buffered standard output for many lines; flush it before waiting.

@@ -208,7 +208,9 @@ impl Cluster {
                 }
                 let status = client.cluster_status_of(&address).await.ok()?;
                 let votes = status.replicas.first().is_some_and(|catalog| {
-                    catalog.group_id == 0 && ["leader", "follower"].contains(&catalog.role.as_str())
+                    // Of two nodes, the second only has a copy.
+                    let is_voter = ["leader", "follower"].contains(&catalog.role.as_str());
+                    catalog.group_id == 0 && (is_voter || count == 2)
                 });
                 let alive = status.nodes.iter().filter(|node| node.alive).count();
                 let known = status.nodes.len() == count && alive >= live && status.catalog_leader != 0;
@@ -527,7 +529,7 @@ pub fn run_program(arguments: &[&str]) -> (ExitStatus, String) {
 
 /// Runs the program to its end, with `folder` for temporary files; returns its exit status and all its output.
 pub fn run_in(folder: &Path, arguments: &[&str]) -> (ExitStatus, String) {
-    let output = run(patient().args(arguments).env("TMPDIR", folder), "");
+    let output = run(patient().args(arguments).env("TMPDIR", folder).current_dir(folder), "");
     (output.status, output.stdout + &output.stderr)
 }
 

@@ -1,11 +1,11 @@
-//! Which web pages may use a node without access keys.
+//! Which web pages may use a node.
 //!
-//! Such a node accepts any signature from its own machine, but a browser there runs pages of the whole internet. Two
+//! A browser runs pages of the whole internet, also next to a node that has no access keys, or only one that is easy to guess. Two
 //! headers reveal a foreign page. `Origin`: browsers add it to requests to another address, and pages cannot change it.
 //! `Host`: it has the attacker's name if a page lets its own name resolve to this machine (DNS rebinding).
 //!
-//! Allowed are pages from this machine, including the console, and pages whose origin is listed in `--cors`. With
-//! access keys there is no such check: a page without a key cannot do anything.
+//! Allowed are the node's own pages, those of the browser's machine, and those whose origin is listed in `--cors`. With access keys
+//! `Host` is not checked, because clients reach the node by names that it does not know.
 //!
 //! Sources: Fetch Standard, "CORS protocol"; Fetch Metadata Request Headers.
 
@@ -16,13 +16,14 @@ use watertable_engine::node::Node;
 const ANY: &str = "*";
 static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Whether a request may use this node as far as web pages are concerned. If there are access keys, they alone decide.
+/// Whether a request may use this node as far as web pages are concerned.
 pub(crate) fn allows(node: &Node, headers: &HeaderMap) -> bool {
-    !node.catalog().access_keys.is_empty() || is_allowed(headers, node.address(), node.cors())
+    let own = node.catalog().access_keys.is_empty().then(|| node.address());
+    is_allowed(headers, own, node.cors())
 }
 
-/// Whether a request comes from an allowed web page or from none. `own`: this node's address; `allowed`: origins.
-fn is_allowed(headers: &HeaderMap, own: &str, allowed: &[String]) -> bool {
+/// Whether a request comes from an allowed web page or from none. `own`: this node's address, if `Host` is to be checked.
+fn is_allowed(headers: &HeaderMap, own: Option<&str>, allowed: &[String]) -> bool {
     let text = |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text(&header::HOST).unwrap_or_default();
     if allowed.iter().any(|allowed| allowed == ANY) {
@@ -30,7 +31,9 @@ fn is_allowed(headers: &HeaderMap, own: &str, allowed: &[String]) -> bool {
     }
     match text(&header::ORIGIN) {
         Some(origin) if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) => true,
-        _ if !is_near(host, own) => false,
+        _ if own.is_some_and(|own| !is_near(host, own)) => false,
+        // A proxy may have changed `Host`, but no page can set this header.
+        _ if text(&FETCH_SITE) == Some("same-origin") => true,
         Some(origin) => {
             let authority = origin.split_once("://").map(|(_, authority)| authority);
             authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host) || is_loopback(authority))
@@ -69,13 +72,31 @@ mod tests {
     use axum::http::{HeaderName, HeaderValue};
 
     #[test]
+    fn with_access_keys_any_host_is_allowed_but_no_foreign_origin() {
+        let is_allowed = |pairs: &[(&'static str, &'static str)]| {
+            let pairs = pairs
+                .iter()
+                .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+            super::is_allowed(&pairs.collect(), None, &[])
+        };
+        let host = ("host", "db.example.com");
+        assert!(is_allowed(&[host]) && is_allowed(&[host, ("origin", "https://db.example.com")]));
+        assert!(is_allowed(&[
+            host,
+            ("origin", "https://proxy.example.com"),
+            ("sec-fetch-site", "same-origin")
+        ]));
+        assert!(!is_allowed(&[host, ("origin", "https://page.example"), ("sec-fetch-site", "cross-site")]));
+    }
+
+    #[test]
     fn foreign_pages_are_recognized_by_origin_and_host() {
         let is_allowed = |host: &str, more: &[(&'static str, &str)], allowed: &str| {
             let all = [&[("host", host)], more].concat();
             let pairs = all.into_iter().map(|(name, value)| {
                 (HeaderName::from_static(name), HeaderValue::from_str(value).expect("a header"))
             });
-            super::is_allowed(&pairs.collect(), "db.example:8000", &[allowed.to_owned()])
+            super::is_allowed(&pairs.collect(), Some("db.example:8000"), &[allowed.to_owned()])
         };
         for (host, origin, expected) in [
             ("127.0.0.1:8000", None, true),

@@ -109,8 +109,7 @@ impl Fault {
             Self::ForeignPage => service(
                 "AccessDeniedException",
                 Some(
-                    "This cluster has no access keys yet, so it serves web pages from its own machines only: start its \
-                     nodes with --cors and the origin of the page, or make a key."
+                    "Web pages of other machines may not use this cluster: start its nodes with --cors and the origin of the page."
                         .to_owned(),
                 ),
             ),

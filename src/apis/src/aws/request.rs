@@ -108,6 +108,9 @@ async fn check_head(
         admit_without_keys(node, parts)?;
         return signature::accept_any(&signed).map_err(Fault::Auth);
     }
+    if !cors::allows(node, &parts.headers) {
+        return Err(Fault::ForeignPage);
+    }
     let is_known = |id: &str| catalog.access_keys.get(id).is_some_and(|key| !key.is_disabled);
     signature::check_head(&signed, is_known, node.machine_ms()).map_err(Fault::Auth)
 }

@@ -51,7 +51,9 @@ fn window_id_in(id: Option<String>) -> Result<Option<HistoryId>, Error> {
     window.map_err(|_| Error::Invalid("window_id is not that of a window".to_owned()))
 }
 
-fn window_out(Window { id, history, times_ms, is_ready, is_own, size, flaw }: Window) -> v1::RecoveryWindow {
+fn window_out(
+    Window { id, history, times_ms, is_ready, is_stored, is_own, size, flaw }: Window,
+) -> v1::RecoveryWindow {
     v1::RecoveryWindow {
         window_id: window_id_out(id),
         table_name: history.definition.name.to_string(),
@@ -59,6 +61,7 @@ fn window_out(Window { id, history, times_ms, is_ready, is_own, size, flaw }: Wi
         latest_ms: *times_ms.end(),
         period_ms: history.recovery.map_or(0, |recovery| recovery.period_ms),
         ready: is_ready,
+        stored: is_stored.map(|is_stored| is_stored && is_ready),
         deleted: matches!(history.end, Some(End::Deleting | End::Deleted)),
         interrupted: history.end == Some(End::Interrupted) || flaw.is_some(),
         items: size.items,
@@ -158,7 +161,6 @@ async fn plan(caller: &Guarded, request: v1::PlanRestoreRequest) -> Result<v1::R
         from: request.from,
         window: window_id_in(request.window_id)?,
         keeps_names: request.keeps_names,
-        means_table_in_use: false,
         prefers_successor: request.prefers_successor,
     };
     let mut plan = sources::plan(caller, request).await?;
@@ -204,7 +206,7 @@ async fn restore_backup(
 ) -> Result<v1::Restore, Error> {
     let v1::RestoreTableFromBackupRequest { with_settings, with_triggers, failure_table_suffix, .. } =
         request;
-    let extras = Extras { with_settings, with_triggers, failure_table_suffix };
+    let extras = Extras { with_policy: true, with_settings, with_triggers, failure_table_suffix };
     restore(caller, RestoreSource::Backup(request.backup_arn), &request.target_table_name, extras).await
 }
 
@@ -216,7 +218,7 @@ async fn restore_moment(
     let source = RestoreSource::Moment { table: request.source_table_name, time_ms: request.time_ms, window };
     let v1::RestoreTableToPointInTimeRequest { with_settings, with_triggers, failure_table_suffix, .. } =
         request;
-    let extras = Extras { with_settings, with_triggers, failure_table_suffix };
+    let extras = Extras { with_policy: true, with_settings, with_triggers, failure_table_suffix };
     restore(caller, source, &request.target_table_name, extras).await
 }
 

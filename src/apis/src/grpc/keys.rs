@@ -57,7 +57,9 @@ async fn delete(
     caller: &Guarded,
     request: v1::DeleteAccessKeyRequest,
 ) -> Result<v1::DeleteAccessKeyResponse, Error> {
-    access::delete_key(caller, &request.access_key_id).await.map(|()| v1::DeleteAccessKeyResponse {})
+    access::delete_key(caller, &request.access_key_id, request.allow_last)
+        .await
+        .map(|()| v1::DeleteAccessKeyResponse {})
 }
 
 async fn restore(

@@ -66,6 +66,7 @@ pub(super) async fn undo(caller: &Guarded, request: v1::UndoRequest, writes: boo
         selection: selection_in(request.selection)?,
         allows_partial: request.partial_transactions,
         allows_expired: request.expired,
+        reverts_undos: request.revert_undo,
         by_attribute: request.by_attribute,
         kept_attributes: request.kept_attributes.into_iter().collect(),
         writes,

@@ -35,7 +35,7 @@ use std::{
 use axum::{
     Router,
     body::{Body, Bytes, HttpBody},
-    http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts},
+    http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts},
 };
 use futures::{FutureExt, StreamExt, stream::BoxStream};
 use hyper::{
@@ -219,6 +219,16 @@ fn server(executor: Executor) -> auto::Builder<Executor> {
     server
 }
 
+/// The headers that proxies add to the requests that they forward.
+static FORWARDING_HEADERS: [HeaderName; 6] = [
+    header::FORWARDED,
+    header::VIA,
+    HeaderName::from_static("x-forwarded-for"),
+    HeaderName::from_static("x-forwarded-host"),
+    HeaderName::from_static("x-forwarded-proto"),
+    HeaderName::from_static("x-real-ip"),
+];
+
 /// Serves one connection until either side closes it.
 async fn serve(
     port: Arc<Port>,
@@ -238,6 +248,12 @@ async fn serve(
         let remote = io.remote();
         // Later reads bypass this buffer, because they are larger.
         let mut io = BufReader::with_capacity(1, io);
+        let Some(answered) =
+            guest.unless_dismissed(port.endpoint.guard.node().answer_challenge(&mut io)).await
+        else {
+            return Ok(());
+        };
+        answered?;
         let Some(first) = guest.unless_dismissed(io.fill_buf()).await else { return Ok(()) };
         if first? == [LINK_MARK] {
             return Ok(serve_link(&port, &guest, Io::from(io, remote)).await?);
@@ -313,8 +329,8 @@ async fn handle(
     let node = port.endpoint.guard.node();
     guest.is_multiplexed.store(head.version == Version::HTTP_2, Ordering::Relaxed);
     // A proxy on this machine says so of clients that are not.
-    let remote =
-        Remote { is_local: remote.is_local && !head.headers.contains_key(header::FORWARDED), ..remote };
+    let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| head.headers.contains_key(name));
+    let remote = Remote { is_local: remote.is_local && !is_forwarded(), ..remote };
     let is_node = access::is_node(node, &head, remote);
     let busy = guest.begin(is_node);
     let path = head.uri.path();

@@ -1,12 +1,15 @@
 //! `key`: access keys, with which clients sign their requests to any API.
 
+mod rights;
+
 use std::{path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 use watertable_client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options};
-use watertable_core::{model::TableName, stream::table_arn};
 use watertable_runtime::{Identity, KeySource};
+use watertable_terminal::consent::require_consent;
 
+use self::rights::Rights;
 use super::{
     Error, Global,
     node::serve,
@@ -14,16 +17,6 @@ use super::{
     time,
 };
 use crate::config::Config;
-
-/// The actions of `--read-only`.
-const READS: &str = "dynamodb:GetItem dynamodb:BatchGetItem dynamodb:Query dynamodb:Scan dynamodb:PartiQLSelect \
-                     dynamodb:SearchVectors dynamodb:Describe* dynamodb:List* \
-                     dynamodb:GetShardIterator dynamodb:GetRecords \
-                     lambda:GetEventSourceMapping lambda:List* watertable:GetConsumer watertable:ListConsumers \
-                     watertable:GetClusterStatus watertable:GetMetrics watertable:DescribeApi";
-/// The further actions of `--table`. A member of a consumer moves it, so that is no read.
-const WRITES: &str = "dynamodb:PutItem dynamodb:UpdateItem dynamodb:DeleteItem dynamodb:BatchWriteItem \
-                      dynamodb:ConditionCheckItem dynamodb:PartiQL* watertable:Consume";
 
 /// A command, and how to prove that the cluster is yours.
 #[derive(Debug, clap::Args)]
@@ -68,15 +61,21 @@ enum Command {
     /// List all access keys, without their secrets.
     #[command(after_help = "Example:\n  watertable key list --output json")]
     List,
-    /// Show the policy of an access key, or replace it.
-    #[command(
-        after_help = "Examples:\n  watertable key policy shop\n  watertable key policy shop --read-only"
-    )]
+    /// Show the policy of an access key, or change it.
+    ///
+    /// --read-only and --table only take rights away, unless you give --replace. --policy replaces the policy.
+    #[command(after_help = "Examples:
+  watertable key policy shop
+  watertable key policy shop --read-only
+  watertable key policy shop --table orders --table invoices --replace")]
     Policy {
         /// The id or name of the access key.
         key: String,
         #[command(flatten)]
         rights: Rights,
+        /// Give the key exactly these rights, even if it does not have them now.
+        #[arg(long)]
+        replace: bool,
     },
     /// Give an access key a new secret, and print it.
     ///
@@ -105,53 +104,22 @@ enum Command {
         /// The id or name of the access key.
         key: String,
     },
-    /// Permanently delete an access key, without asking for confirmation.
+    /// Permanently delete an access key.
     ///
     /// Requests signed with the key are rejected from then on, and its subscriptions and consumer members are disconnected.
     /// Tables and triggers that were created with the key are kept. This cannot be undone: to block a key only for a while,
     /// use `key disable`.
     ///
     /// Once the last key is deleted, each node accepts every client on its own machine, and refuses all other clients.
+    /// The command asks before that.
     #[command(after_help = "Example:\n  watertable key delete shop")]
     Delete {
         /// The id or name of the access key.
         key: String,
+        /// Do not ask, even if it is the last key.
+        #[arg(long)]
+        yes: bool,
     },
-}
-
-/// What a key may do.
-#[derive(Debug, clap::Args)]
-struct Rights {
-    /// Allow what this policy in IAM's JSON allows.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["read_only", "table"])]
-    policy: Option<PathBuf>,
-    /// Allow only reading.
-    #[arg(long)]
-    read_only: bool,
-    /// Allow only the items, indexes and streams of this table; may be given several times.
-    #[arg(long, value_name = "TABLE")]
-    table: Vec<TableName>,
-}
-
-impl Rights {
-    /// The policy; `None` if no option was given.
-    fn policy(self) -> Result<Option<String>, Error> {
-        if let Some(path) = self.policy {
-            let text = std::fs::read_to_string(&path).map_err(|source| Error::File { path, source })?;
-            return Ok(Some(text.trim_start_matches('\u{feff}').to_owned()));
-        }
-        let resources: Vec<String> = match (self.table.is_empty(), self.read_only) {
-            (true, false) => return Ok(None),
-            (true, true) => vec!["*".to_owned()],
-            (false, _) => {
-                self.table.iter().map(table_arn).flat_map(|arn| [arn.clone(), arn + "/*"]).collect()
-            }
-        };
-        let actions: Vec<&str> =
-            READS.split(' ').chain(WRITES.split(' ').filter(|_| !self.read_only)).collect();
-        let statement = json!({ "Effect": "Allow", "Action": actions, "Resource": resources });
-        Ok(Some(format!("{:#}", json!({ "Version": "2012-10-17", "Statement": [statement] }))))
-    }
 }
 
 impl Arguments {
@@ -174,48 +142,88 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let (key, change, done) = match arguments.command {
         Command::Create { name, rights, quiet } => {
             let created = client.create_access_key(NewAccessKey { name, policy: rights.policy()? }).await?;
-            return print_secret(global, created, quiet);
+            return print_secret(global, created, quiet, None);
         }
         Command::Rotate { key, overlap, quiet } => {
-            return print_secret(global, client.rotate_access_key(&key, overlap).await?, quiet);
+            let rotated = client.rotate_access_key(&key, overlap).await?;
+            return print_secret(global, rotated, quiet, Some(overlap));
         }
         Command::List => return print_keys(global, client.list_access_keys().await?),
-        Command::Policy { key, rights } => match rights.policy()? {
-            Some(policy) => (key, Some(AccessKeyChange::Policy(policy)), "changed"),
-            None => return print_policy(global, &key, client.list_access_keys().await?),
-        },
-        Command::Disable { key } => (key, Some(AccessKeyChange::Disabled(true)), "disabled"),
-        Command::Enable { key } => (key, Some(AccessKeyChange::Disabled(false)), "enabled"),
-        Command::Delete { key } => {
-            if client.list_access_keys().await.is_ok_and(|keys| keys.len() == 1) {
-                eprintln!(
-                    "warning: once the last access key is deleted, each node accepts every client on its own machine, \
-                     including clients of a proxy there, and refuses all others. To require a key again, run \
-                     `watertable key create` on a node's machine"
-                );
-            }
-            (key, None, "deleted")
+        Command::Policy { key, rights, replace } => {
+            let narrows = rights.are_limits() && !replace;
+            let policy =
+                if narrows { rights.narrow(&find(&client, &key).await?)? } else { rights.policy()? };
+            let Some(policy) = policy else { return print_policy(global, &key, find(&client, &key).await?) };
+            (key, AccessKeyChange::Policy(policy), "changed")
+        }
+        Command::Disable { key } => (key, AccessKeyChange::Disabled(true), "disabled"),
+        Command::Enable { key } => (key, AccessKeyChange::Disabled(false), "enabled"),
+        Command::Delete { key, yes } => {
+            delete(&client, &key, yes).await?;
+            return print_done(global, &key, "deleted");
         }
     };
-    match change {
-        Some(change) => client.update_access_key(&key, change).await?,
-        None => client.delete_access_key(&key).await?,
+    client.update_access_key(&key, change).await?;
+    print_done(global, &key, done)
+}
+
+fn is_named(key: &AccessKey, asked: &str) -> bool {
+    key.access_key_id == asked || key.name.as_deref() == Some(asked)
+}
+
+async fn find(client: &Client, asked: &str) -> Result<AccessKey, Error> {
+    let key = client.list_access_keys().await?.into_iter().find(|key| is_named(key, asked));
+    key.ok_or_else(|| Error::Negative(format!("there is no access key {asked}")))
+}
+
+async fn delete(client: &Client, key: &str, yes: bool) -> Result<(), Error> {
+    if !yes {
+        // If the keys cannot be listed, the node refuses to delete the last one.
+        let keys = client.list_access_keys().await.unwrap_or_default();
+        if !matches!(&keys[..], [only] if is_named(only, key)) {
+            return Ok(client.delete_access_key(key).await?);
+        }
+        require_consent(
+            "This is the last access key. Without it, each node accepts every client on its own machine, including those of a \
+             TCP proxy there, and refuses all others.",
+        )?;
     }
+    Ok(client.delete_last_access_key(key).await?)
+}
+
+fn print_done(global: &Global, key: &str, done: &str) -> Result<(), Error> {
     global.output.print(json!({ "accessKeyId": key, done: true }), &format!("{key} is {done}"))
 }
 
-fn print_secret(global: &Global, key: AccessKeySecret, quiet: bool) -> Result<(), Error> {
+/// `overlap`: after a rotation, how long the old secret works.
+fn print_secret(
+    global: &Global,
+    key: AccessKeySecret,
+    quiet: bool,
+    overlap: Option<Duration>,
+) -> Result<(), Error> {
     let AccessKeySecret { access_key_id: id, secret_access_key: secret } = key;
+    let mut document = json!({ "accessKeyId": id, "secretAccessKey": secret });
+    if let Some(overlap_ms) = overlap.map(|overlap| overlap.as_millis() as u64) {
+        let until_ms = time::now_ms() + overlap_ms;
+        document["formerSecretExpiresMs"] = until_ms.into();
+        if overlap_ms == 0 {
+            eprintln!("the old secret no longer works");
+        } else {
+            let (lasts, until) = (time::format_ms(overlap_ms), time::format_rfc3339(until_ms));
+            eprintln!(
+                "the old secret works for {lasts}, until {until}. If it has leaked, rotate again with --overlap 0s"
+            );
+        }
+    }
     Ok(match global.output {
         _ if quiet => print_line(&format!("{id}:{secret}")),
-        Output::Json => print_json(&json!({ "accessKeyId": id, "secretAccessKey": secret })),
+        Output::Json => print_json(&document),
         Output::Table => print_pairs(&[("access key id", id), ("secret access key", secret)]),
     }?)
 }
 
-fn print_policy(global: &Global, asked: &str, keys: Vec<AccessKey>) -> Result<(), Error> {
-    let key = keys.into_iter().find(|key| key.access_key_id == asked || key.name.as_deref() == Some(asked));
-    let key = key.ok_or_else(|| Error::Negative(format!("there is no access key {asked}")))?;
+fn print_policy(global: &Global, asked: &str, key: AccessKey) -> Result<(), Error> {
     Ok(match (key.policy, global.output) {
         // In JSON, these are white space between the parts, where no escape may stand.
         (Some(policy), _) => print_lines(&policy.trim().replace('\t', "    ").replace('\r', "")),

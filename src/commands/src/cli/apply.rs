@@ -1,6 +1,7 @@
 //! `apply`: makes the tables and triggers of a template.
 
 mod cluster;
+mod guards;
 mod owner;
 mod plan;
 mod rehearsal;
@@ -14,12 +15,11 @@ use std::{
 use serde_json::json;
 
 use watertable_template::{self as template, Fault, Inputs, Wanted};
-use watertable_terminal::backlog::{Backlog, NARROWED, narrows};
 
 use self::{
     cluster::Cluster,
     owner::Owner,
-    plan::{Options, Plan, Step, Stop},
+    plan::{Options, Plan, Stop},
 };
 use super::{
     Error, Global, Output,
@@ -40,17 +40,16 @@ const ATTEMPTS_MAX: u32 = 10;
 
 The command never deletes or replaces a table, and changes nothing if the template has an error.
 It deletes the global indexes and triggers that this template created earlier and no longer lists.
-If the template says so, it also replaces a stream, turns on time to live, or turns off point-in-time recovery.
-Applying the old template again does not bring back a trigger's position, expired items or recovery history.
 A trigger that is replaced hands its unread records to its successor.
-The command asks only before a deletion or a new filter skips unread records, so check with --dry-run first.")]
+The command asks before it skips unread records, turns off deletion protection, deletes recovery history,
+or turns on a time to live by which items expire at once.")]
 pub(super) struct Arguments {
     /// A template of CloudFormation or SAM, in YAML or JSON.
     file: PathBuf,
     /// Show what would be done, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before deleting a trigger that has unread records, or narrowing its filter.
+    /// Do not ask before a step that cannot be undone.
     #[arg(long)]
     yes: bool,
     /// Where functions are called by their names [default: that of the node].
@@ -98,7 +97,7 @@ enum Triggers {
     None,
 }
 
-/// How a template is applied. The modes differ in what becomes of a trigger whose unread records it would skip.
+/// How a template is applied. The modes differ in what becomes of a step that cannot be undone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// Nothing is changed.
@@ -107,7 +106,7 @@ pub(super) enum Mode {
     Ask,
     /// The user has agreed.
     Agreed,
-    /// Nobody can be asked, and the rest must be applied. The trigger stays.
+    /// Nobody can be asked, and the rest must be applied. The step is left out.
     Unattended,
 }
 
@@ -242,7 +241,7 @@ impl Template {
                 .iter()
                 .filter(|_| attempt == 1)
                 .for_each(|warning| tell(Event::Warning(&located(&self.path, warning))));
-            guard_backlogs(global, mode, &mut steps, &mut tell).await?;
+            guards::check(global, mode, &mut steps, &mut tell).await?;
             for step in &steps {
                 if !step.is_record() {
                     tell(Event::Step(&step.text));
@@ -264,43 +263,6 @@ impl Template {
         }
         Ok(done)
     }
-}
-
-/// Looks for unread records that the steps would cut off, by deleting their trigger or by narrowing its filter. No step is done yet.
-async fn guard_backlogs(
-    global: &Global,
-    mode: Mode,
-    steps: &mut Vec<Step<'_>>,
-    tell: &mut impl FnMut(Event<'_>),
-) -> Result<(), Error> {
-    let affected = steps.iter().filter_map(Step::affected_trigger);
-    let affected: Vec<_> = affected.map(|(id, patterns)| (id.to_owned(), patterns)).collect();
-    for (id, patterns) in affected {
-        let trigger = match global.client()?.trigger_with_counts(&id).await {
-            Err(error) if error.is_not_found() => continue,
-            trigger => trigger?,
-        };
-        let effect = match patterns {
-            None => {
-                "The template no longer has this trigger. If it is deleted, its function never gets them."
-            }
-            Some(patterns) if narrows(&patterns, &trigger) => NARROWED,
-            Some(_) => continue,
-        };
-        let backlog = Backlog::of_trigger(&trigger);
-        match mode {
-            _ if backlog.is_empty() => {}
-            Mode::Ask => backlog.require_consent(effect)?,
-            Mode::DryRun | Mode::Agreed => tell(Event::Warning(&format!("{backlog} {effect}"))),
-            Mode::Unattended => {
-                tell(Event::Warning(&format!(
-                    "trigger {id} stays as it is, because the template would skip its unread records"
-                )));
-                steps.retain(|step| step.affected_trigger().is_none_or(|(other, _)| other != id));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Whether somebody else applies the same.

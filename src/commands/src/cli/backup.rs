@@ -4,11 +4,7 @@ mod drill;
 mod place;
 mod verify;
 
-use std::{
-    io::{self, IsTerminal},
-    pin::pin,
-    time::Duration,
-};
+use std::{pin::pin, time::Duration};
 
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::{Value, json};
@@ -17,10 +13,11 @@ use watertable_client::{
     Backup, BackupList, BackupStatus, Client, Kind, Options, RecoveryWindow, WindowList,
 };
 use watertable_core::{model::TableName, stream::table_in_arn};
+use watertable_terminal::consent::{require_consent, require_consent_unless};
 
 use super::{
     Error, Global, Output,
-    output::{confirm, print_json, print_line, print_pairs, print_table, progress},
+    output::{print_json, print_line, print_pairs, print_table, progress},
     time::{format_rfc3339, parse_duration},
     view::short_name,
 };
@@ -66,11 +63,11 @@ pub(super) enum Command {
     Delete {
         /// Its name, its id or its ARN.
         backup: String,
-        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Turn a table's point-in-time recovery on.
+    /// Turn a table's point-in-time recovery on, and wait until the archive can restore the table.
     ///
     /// The archive's store must take a test object first. That may take 20s longer than --timeout.
     #[command(after_help = "Example:\n  watertable backup enable orders --period 7d")]
@@ -80,7 +77,10 @@ pub(super) enum Command {
         /// How far back the table can be restored, up to 35d. Shortening the period permanently deletes the older history.
         #[arg(long, value_parser = parse_duration, default_value = "35d", value_name = "DURATION")]
         period: Duration,
-        /// Do not ask before a shorter period deletes history. The command asks only if its input and output are a terminal.
+        /// Do not wait for the first copy of the table.
+        #[arg(long)]
+        no_wait: bool,
+        /// Do not ask before a shorter period deletes history.
         #[arg(long)]
         yes: bool,
     },
@@ -92,7 +92,7 @@ pub(super) enum Command {
     Disable {
         /// The table.
         table: TableName,
-        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
@@ -119,17 +119,10 @@ pub(super) enum Command {
     /// it no longer expires, so delete it yourself once you do not need it.
     #[command(after_help = "Example:\n  watertable backup reset")]
     Reset {
-        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-}
-
-fn ask(yes: bool, question: &str) -> Result<(), Error> {
-    if yes || !io::stdin().is_terminal() || confirm(question)? {
-        return Ok(());
-    }
-    Err(Error::Negative("nothing was changed; use --yes to skip the question".to_owned()))
 }
 
 /// The longest recovery period. Setting it deletes no history.
@@ -188,7 +181,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
         Command::Describe { backup } => show(output, &find(&client, &backup).await?),
         Command::Delete { backup, yes } => {
             let backup = find(&client, &backup).await?;
-            ask(yes, &deletion_question(&backup))?;
+            require_consent_unless(yes, &deletion_question(&backup))?;
             let Backup { backup_arn, backup_name, .. } = backup;
             client.delete_backup(&backup_arn).await?;
             output.print(
@@ -196,24 +189,29 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                 &format!("backup {backup_name} is deleted"),
             )
         }
-        Command::Enable { table, period, yes } => {
-            // Only a person who sees the question is asked. Programs written for 0.4 pass no --yes, and may have
-            // inherited a terminal as their input. They also need no right to list the windows.
-            let is_watched =
-                io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
-            if !yes && is_watched && output == Output::Table && period < PERIOD_MAX {
+        Command::Enable { table, period, no_wait, yes } => {
+            if !yes && period < PERIOD_MAX {
                 let windows = client.recovery_windows(Some(&table)).await?;
                 if let Some(question) =
                     shortening_question(&windows, period, watertable_terminal::time::now_ms())
                 {
-                    ask(yes, &question)?;
+                    require_consent(&question)?;
                 }
             }
-            let window = enable(global, &table, period).await?;
-            let line = format!(
-                "table {table} can be restored to any point in time from {} on",
-                format_rfc3339(window.earliest_ms)
-            );
+            let mut window = enable(global, &table, period).await?;
+            if !no_wait {
+                window = wait_until_stored(output, &client, &table, window).await?;
+            }
+            let line = if is_stored(&window) {
+                format!(
+                    "table {table} can be restored to any point in time from {} on",
+                    format_rfc3339(window.earliest_ms)
+                )
+            } else {
+                format!(
+                    "table {table} is being copied to the archive. `watertable backup list` shows when it can be restored"
+                )
+            };
             output.print(window_json(&window), &line)
         }
         Command::Disable { table, yes } => {
@@ -223,7 +221,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                  This cannot be undone: if you turn recovery on again, the table can be restored only to times from \
                  then on."
             );
-            ask(yes, &question)?;
+            require_consent_unless(yes, &question)?;
             client.set_recovery(&table, None).await?;
             let document = json!({ "tableName": table.as_str(), "enabled": false });
             output.print(document, &format!("table {table} has no point-in-time recovery"))
@@ -239,7 +237,7 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                  Nothing is deleted from the object store: if it has the old folder, that folder's backups can still be \
                  restored, and no longer expire.\n\
                  A reset cannot be undone.";
-            ask(yes, question)?;
+            require_consent_unless(yes, question)?;
             client.reset_archive().await?;
             output.print(json!({ "reset": true }), "the archive continues in a new folder")
         }
@@ -258,6 +256,36 @@ async fn enable(global: &Global, table: &TableName, period: Duration) -> Result<
         }
     };
     Ok(window?.unwrap_or_default())
+}
+
+fn is_stored(window: &RecoveryWindow) -> bool {
+    window.stored.unwrap_or(window.ready)
+}
+
+async fn wait_until_stored(
+    output: Output,
+    client: &Client,
+    table: &TableName,
+    mut window: RecoveryWindow,
+) -> Result<RecoveryWindow, Error> {
+    let bar = progress(output, 0, "copying the table to the archive {spinner} {elapsed}");
+    let mut waiting = Waiting::default();
+    let cause =
+        "the first copy of the table. `watertable cluster status` shows whether the archive fails".to_owned();
+    while !is_stored(&window) {
+        waiting.note(&bar, Some(&cause));
+        bar.tick();
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let windows = match client.recovery_windows(Some(table)).await {
+            Err(error) if error.kind() == Kind::Unavailable => continue,
+            windows => windows?,
+        };
+        let present = windows.into_iter().find(|window| window.own && !window.deleted && !window.interrupted);
+        window = present
+            .ok_or_else(|| Error::Negative(format!("table {table} no longer has point-in-time recovery")))?;
+    }
+    bar.finish_and_clear();
+    Ok(window)
 }
 
 async fn cancel(output: Output, client: &Client, job: &str) -> Result<(), Error> {

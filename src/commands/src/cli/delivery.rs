@@ -112,7 +112,7 @@ fn parse_age(text: &str) -> Result<i32, String> {
 }
 
 impl Settings {
-    /// Errors: a filter is invalid, or can never match.
+    /// Errors: a filter is invalid, or has a mistake.
     pub(crate) fn check(&self) -> Result<(), Error> {
         filters::check(&self.wire().filters.unwrap_or_default().patterns)
     }

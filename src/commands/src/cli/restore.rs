@@ -67,7 +67,7 @@ pub(super) struct Arguments {
     /// window is reported as damaged.
     #[arg(long, value_name = "ID", conflicts_with = "all")]
     window: Option<String>,
-    /// Also restore the stream, time to live, tags, policies and point-in-time recovery.
+    /// Also restore the stream, time to live, tags and point-in-time recovery. The table's policy is always restored.
     #[arg(long)]
     with_settings: bool,
     /// Also restore the settings, the triggers and consumers, and the failure tables of the triggers. The triggers are paused

@@ -6,9 +6,11 @@ use serde_json::json;
 use watertable_client::{Client, RetentionChange};
 use watertable_core::model::TableName;
 
+use watertable_terminal::consent::require_consent;
+
 use super::{
     Error, Global,
-    output::{Output, confirm, print_json, print_lines},
+    output::{Output, print_json, print_lines},
     time,
 };
 
@@ -36,8 +38,8 @@ pub(super) async fn run(global: &Global, client: &Client, arguments: Arguments) 
     let Arguments { table, retention, backlog, dry_run, yes } = arguments;
     if !yes && !dry_run {
         let preview = client.update_retention_and_backlog(&table, retention, backlog, true).await?;
-        if (preview.trimmed_from_ms.is_some() || !preview.complete) && !confirm(&losses(&preview))? {
-            return Err(Error::Negative("nothing was changed; use --yes to skip the question".to_owned()));
+        if preview.trimmed_from_ms.is_some() || !preview.complete {
+            require_consent(&losses(&preview))?;
         }
     }
     let change = client.update_retention_and_backlog(&table, retention, backlog, dry_run).await?;

@@ -5,13 +5,13 @@ pub(super) use watertable_bulk::stream::arn;
 use watertable_client::{Client, Shard, Stream, StreamName, StreamStatus, StreamViewType};
 use watertable_core::model::TableName;
 use watertable_core::stream::{ShardId, StreamArn};
-use watertable_terminal::backlog::Backlog;
+use watertable_terminal::{backlog::Backlog, consent::require_consent};
 
 use super::{
     Error, Global,
     global::PATIENCE,
     key,
-    output::{Output, confirm, print_json, print_line, print_lines, print_pairs, print_table},
+    output::{Output, print_json, print_line, print_lines, print_pairs, print_table},
     retention,
     table::show,
     tail, time,
@@ -30,15 +30,19 @@ pub(super) enum Command {
         #[arg(long, value_parser = parse_view, default_value = "NEW_AND_OLD_IMAGES")]
         view: StreamViewType,
     },
-    /// Turn the stream of a table off, without asking for confirmation.
+    /// Turn the stream of a table off.
     ///
     /// Later changes are not recorded, so triggers and consumers never get them, and `undo` cannot be used. The table's
     /// items are kept, and existing records stay readable until their retention ends. `stream enable` starts a new stream
-    /// with a new ARN, which lacks the changes made while the stream was off.
+    /// with a new ARN, which lacks the changes made while the stream was off. The command asks if the table has a trigger or
+    /// a consumer.
     #[command(after_help = "Example:\n  watertable stream disable airports")]
     Disable {
         /// The name of the table.
         table: TableName,
+        /// Do not ask, even if the table has triggers or consumers.
+        #[arg(long)]
+        yes: bool,
     },
     /// Change how long the records of a table are kept.
     ///
@@ -101,7 +105,10 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             client.update_stream(&table, Some(view)).await?;
             show(global.output, &client.wait_active(&table, PATIENCE).await?)
         }
-        Command::Disable { table } => {
+        Command::Disable { table, yes } => {
+            if !yes {
+                guard_readers(&client, &table).await?;
+            }
             client.update_stream(&table, None).await?;
             show(global.output, &client.wait_active(&table, PATIENCE).await?)
         }
@@ -133,6 +140,31 @@ async fn list(global: &Global, client: &Client, table: Option<TableName>) -> Res
     Ok(print_table(["table", "label", "arn"], rows)?)
 }
 
+/// Requires consent if a trigger or a consumer would miss the changes that are made while the table's stream is off.
+async fn guard_readers(client: &Client, table: &TableName) -> Result<(), Error> {
+    let listed = tokio::try_join!(client.list_triggers(Some(table)), client.list_consumers(Some(table)));
+    let readers = match listed {
+        Ok((triggers, consumers)) => {
+            let triggers = triggers.into_iter().filter(|trigger| !trigger.table_deleted);
+            let triggers = triggers
+                .map(|it| format!("trigger {}", if it.name.is_empty() { it.trigger_id } else { it.name }));
+            let consumers = consumers.into_iter().map(|consumer| format!("consumer {}", consumer.name));
+            triggers.chain(consumers).collect()
+        }
+        Err(error) if error.reason() == "AccessDeniedException" => {
+            vec!["any that this key may not list".to_owned()]
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if readers.is_empty() {
+        return Ok(());
+    }
+    require_consent(&format!(
+        "While the stream of table {table} is off, its changes never reach its readers: {}.",
+        readers.join(", ")
+    ))
+}
+
 async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Result<(), Error> {
     let arns = if table.starts_with("arn:") { vec![table.to_owned()] } else { off(client, table).await? };
     let what = arns.join("\n");
@@ -144,9 +176,7 @@ async fn discard(global: &Global, client: &Client, table: &str, yes: bool) -> Re
              {}The table's items and backups are kept. This cannot be undone.",
             backlogs_in(client, &arns).await
         );
-        if !confirm(&question)? {
-            return Err(Error::Negative("nothing was discarded; use --yes to skip the question".to_owned()));
-        }
+        require_consent(&question)?;
     }
     for arn in &arns {
         client.discard_stream(arn).await?;

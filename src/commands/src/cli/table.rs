@@ -1,20 +1,18 @@
 //! `table`: creates, lists, describes and deletes tables.
 
-use std::{
-    io::{self, IsTerminal},
-    time::Duration,
-};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use watertable_client::{Client, Kind, Partition, Table};
 use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
+use watertable_terminal::consent::{require_consent, require_consent_unless};
 
 use super::{
-    Error, Global,
+    Error, Global, expiry,
     global::PATIENCE,
     index::{self, attribute_json},
     key,
-    output::{Output, confirm, print_json, print_line, print_pairs, print_table, progress},
+    output::{Output, print_json, print_line, print_pairs, print_table, progress},
     shape::Shape,
     time, vectors,
     view::{short_name, view_name},
@@ -49,7 +47,7 @@ pub(super) enum Command {
     ///
     /// An item is deleted within seconds of its expiry time. This includes existing items whose time has already passed,
     /// unless that was more than five years ago. Items without the attribute are kept. Turning time to live off does not
-    /// bring deleted items back.
+    /// bring deleted items back. The command reads a sample of the items, and asks if some would expire at once.
     #[command(
         after_help = "Examples:\n  watertable table ttl sessions expires\n  watertable table ttl sessions --off"
     )]
@@ -62,6 +60,9 @@ pub(super) enum Command {
         /// Turn time to live off, so that items no longer expire.
         #[arg(long, conflicts_with = "attribute")]
         off: bool,
+        /// Do not ask, even if existing items expire at once.
+        #[arg(long)]
+        yes: bool,
     },
     /// Turn local reads on or off: any replica serves the reads that do not ask for strong consistency.
     ///
@@ -99,7 +100,7 @@ pub(super) enum Command {
     Delete {
         /// The name of the table.
         table: TableName,
-        /// Do not ask for confirmation. The command asks only if standard input is a terminal.
+        /// Do not ask for confirmation.
         #[arg(long, short)]
         yes: bool,
     },
@@ -155,7 +156,12 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
                 json!({ "tableName": table.as_str(), "indexName": index.as_str(), "deleted": true });
             global.output.print(document, &format!("index {index} of table {table} is deleted"))
         }
-        Command::Ttl { table, attribute, off: _ } => {
+        Command::Ttl { table, attribute, off: _, yes } => {
+            if let Some(attribute) = attribute.as_ref().filter(|_| !yes)
+                && let Some(loss) = expiry::loss(&client, &table, attribute).await?
+            {
+                require_consent(&loss)?;
+            }
             show(global.output, &client.update_time_to_live(&table, attribute.as_ref()).await?)
         }
         Command::LocalReads { table, state } => {
@@ -167,18 +173,19 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             show(global.output, &describe(&client, &table).await?)
         }
         Command::Delete { table, yes } => {
-            let asks = !yes && io::stdin().is_terminal();
+            // A misspelt name deserves its own error. A key may be allowed to delete what it may not describe.
+            if let Some(error) =
+                client.describe_table(&table).await.err().filter(|error| error.is_not_found())
+            {
+                return Err(error.into());
+            }
             let question = format!(
                 "This deletes table {table} with all its items and indexes.\n\
                  Its backups are kept, and its stream records stay readable until their retention ends.\n\
                  This cannot be undone. `watertable restore` can bring the items back only if the table has a backup \
                  or point-in-time recovery: check with `watertable backup list {table}`."
             );
-            if asks && !confirm(&question)? {
-                return Err(Error::Negative(
-                    "nothing was deleted; use --yes to skip the question".to_owned(),
-                ));
-            }
+            require_consent_unless(yes, &question)?;
             client.delete_table(&table).await?;
             client.wait_deleted(&table, PATIENCE).await?;
             let document = json!({ "tableName": table.as_str(), "deleted": true });

@@ -13,7 +13,10 @@ use watertable_core::{
     delivery::Filter,
     model::{TableName, id::TriggerId},
 };
-use watertable_terminal::backlog::{Backlog, NARROWED, narrows, require_consent};
+use watertable_terminal::{
+    backlog::{Backlog, NARROWED, narrows},
+    consent::require_consent,
+};
 
 use super::{
     Error, Global,
@@ -227,19 +230,18 @@ fn choose(triggers: &[Trigger], text: &str) -> Result<String, Error> {
     }
 }
 
-/// Warns of a filter on the writer if the table records no writers. A function that writes back would get its own writes.
-async fn warn_of_missing_writers(client: &Client, trigger: &Trigger) {
-    let filters = trigger.settings.as_ref().and_then(|settings| settings.filters.as_ref());
-    let filter = filters.and_then(|filters| Filter::parse(&filters.patterns).ok());
-    let table = TableName::parse(&trigger.table_name).ok();
-    let Some(table) = table.filter(|_| filter.is_some_and(|filter| filter.tests_member("writer"))) else {
-        return;
-    };
+/// Errors: a filter tests the writer, and the table records none. A function that writes back would get its own writes.
+async fn require_writers(client: &Client, table: &str, settings: TriggerSettings) -> Result<(), Error> {
+    let filter = settings.filters.and_then(|filters| Filter::parse(&filters.patterns).ok());
+    let tests_writer = filter.is_some_and(|filter| filter.tests_member("writer"));
+    let Some(table) = TableName::parse(table).ok().filter(|_| tests_writer) else { return Ok(()) };
+    // A key that may make triggers need not be allowed to describe the table.
     if client.describe_table(&table).await.is_ok_and(|described| !described.records_writers) {
-        eprintln!(
-            "warning: the filter tests the writer, but the table does not record writers: run `watertable stream writers {table} on`"
-        );
+        return Err(Error::Invalid(format!(
+            "the filter tests the writer, but the table does not record writers: run `watertable stream writers {table} on`"
+        )));
     }
+    Ok(())
 }
 
 /// Says whether the function of a new trigger answers. It is no error if not: it may be started later.
@@ -266,6 +268,7 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
     match command {
         Command::Create { table, target, name, no_test, from, wait, paused, settings } => {
             settings.check()?;
+            require_writers(&client, table.as_str(), settings.wire()).await?;
             let (position, timestamp) = from;
             if wait && position != StartingPosition::Snapshot {
                 return Err(Error::Invalid("--wait needs --from snapshot".to_owned()));
@@ -280,7 +283,6 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
                 name: name.unwrap_or_default(),
             };
             let trigger = settings.with_failures_table(&client, client.create_trigger(&new)).await?;
-            warn_of_missing_writers(&client, &trigger).await;
             if !wait {
                 show(global.output, &trigger)?;
             }
@@ -302,6 +304,9 @@ pub(super) async fn run(global: &Global, mut command: Command) -> Result<(), Err
         Command::Describe(Chosen { id }) => show(global.output, &client.trigger(&id).await?),
         Command::Update { chosen: Chosen { id }, target, settings, yes } => {
             settings.check()?;
+            if settings.wire().filters.is_some() {
+                require_writers(&client, &client.trigger(&id).await?.table_name, settings.wire()).await?;
+            }
             if !yes {
                 require_consent_to_update(&client, &id, settings.wire()).await?;
             }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use watertable_client::{
     Kind, Undo, UndoConflict, UndoItem, UndoOutcome, UndoPhase, UndoReport, UndoRequest,
 };
-use watertable_core::model::TableName;
+use watertable_core::model::{TableName, Writer};
 
 use super::{
     Error, Global,
@@ -14,7 +14,7 @@ use super::{
     json::Form,
     moment::{Moment, check_clock},
     output::{Output, counted, lines, print_line},
-    search::{SelectionFlags, quoted, warn_of_unrecorded_writers},
+    search::{SelectionFlags, quoted, unrecorded_writers},
     tail::differences,
     ticker::Ticker,
     time::format_rfc3339,
@@ -65,7 +65,7 @@ const OUTCOMES: [(UndoOutcome, &str, &str, &str); 7] = [
     An undo overwrites each selected item with its version from before the first selected change.\n\
     If the item did not exist then, the undo deletes it. An item with a later change that is not selected is left alone,\n\
     unless you give --by-attribute.\n\
-    The undo's writes are ordinary changes: triggers and consumers get them, and a second undo can take them back."
+    The undo's writes are ordinary changes: triggers and consumers get them, and an undo with --revert-undo can take them back."
 )]
 pub(super) struct Arguments {
     /// The name of the table. Its stream must have old images.
@@ -92,6 +92,9 @@ pub(super) struct Arguments {
     /// Also put back items whose time to live has passed. These items expire again at once.
     #[arg(long)]
     expired: bool,
+    /// Also take back the writes of an earlier undo, and so bring back what that took away.
+    #[arg(long)]
+    revert_undo: bool,
     /// Carry out the undo. Without this option, only show the plan and change nothing.
     #[arg(long)]
     yes: bool,
@@ -113,6 +116,7 @@ impl Arguments {
             ("--by-attribute", self.by_attribute),
             ("--partial-transactions", self.partial_transactions),
             ("--expired", self.expired),
+            ("--revert-undo", self.revert_undo),
             ("--yes", true),
         ];
         words.extend(flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.to_owned()));
@@ -129,14 +133,19 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
         let is_relative = arguments.from.is_relative || arguments.to.is_some_and(|to| to.is_relative);
         check_clock(&client, is_relative).await?;
     }
-    if arguments.selection.writer().is_some() {
-        warn_of_unrecorded_writers(&client, &stream_arn, selection.from_ms).await?;
+    if arguments.selection.writer().is_some()
+        && let Some(why) = unrecorded_writers(&client, &stream_arn, selection.from_ms).await?
+    {
+        return Err(Error::Invalid(format!(
+            "{why}. So this undo could miss changes: give a later --from, or select by --key, --text or --filter"
+        )));
     }
     let request = UndoRequest {
         stream_arn,
         selection: Some(selection),
         partial_transactions: arguments.partial_transactions,
         expired: arguments.expired,
+        revert_undo: arguments.revert_undo || arguments.selection.writer() == Some(Writer::UNDO),
         by_attribute: arguments.by_attribute,
         kept_attributes: arguments.keep.clone(),
     };
@@ -145,10 +154,7 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
     let last = undo.report().await?;
     let command = arguments.command(global, last.to_ms);
     if arguments.yes {
-        eprintln!(
-            "to resume or repeat this undo, use exactly these times, because a later --from may select the undo's own \
-             writes and revert them: {command}"
-        );
+        eprintln!("to resume or repeat this undo, use exactly these times: {command}");
     }
     let mut printer = Printer { output: global.output, arguments, command, last, listed: BTreeMap::new() };
     if global.output == Output::Json {

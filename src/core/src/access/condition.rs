@@ -4,7 +4,7 @@ use core::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{Detail, PolicyError, Request, pattern::Pattern};
+use super::{Detail, PolicyError, Request, User, pattern::Pattern};
 
 /// One operator with one key, and the values to compare it with.
 #[derive(Clone, Debug)]
@@ -87,6 +87,20 @@ impl Key {
 }
 
 impl Condition {
+    /// Whether only certain users or addresses fulfil it.
+    pub(super) fn limits_callers(&self) -> bool {
+        let is_of_caller =
+            matches!(self.key, Key::SourceIp | Key::PrincipalArn | Key::UserName | Key::UserId);
+        let is_open = match &self.test {
+            Test::Matches(patterns) => {
+                patterns.iter().any(|pattern| pattern.matches("", User { id: "?", name: "?" }))
+            }
+            Test::Within(networks) => networks.iter().any(|network| network.prefix_len() == 0),
+            Test::Fixed(_) => true,
+        };
+        is_of_caller && !self.is_negated && !is_open
+    }
+
     pub(crate) fn parse(operator: &str, key: &str, values: &[String]) -> Result<Self, PolicyError> {
         let unknown = || PolicyError(format!("the condition operator {operator} is not supported"));
         let (set, name) = operator.split_once(':').unwrap_or(("", operator));

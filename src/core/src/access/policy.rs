@@ -8,10 +8,13 @@ use serde::{
 };
 
 use super::error::PolicyError;
-use super::{Detail, Request, condition::Condition, pattern::Pattern};
+use super::{Detail, Request, User, condition::Condition, pattern::Pattern};
 
 /// Longest policy, bytes: DynamoDB's limit for those of tables.
 const BYTES_MAX: usize = 20 * 1024;
+
+/// A name that no key has, so that only a wildcard matches it.
+const ANYONE: &str = "(anyone)";
 
 /// A parsed policy. Stored as its text; cheap to clone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -106,6 +109,25 @@ impl Policy {
     /// The actions that its statements name, as they are written.
     pub fn actions(&self) -> impl Iterator<Item = &str> {
         self.statements.iter().flat_map(|statement| &statement.actions.texts).map(String::as_str)
+    }
+
+    /// Whether it allows something to everyone: to the principal `*`, without a condition on who asks or from where.
+    pub fn is_public(&self) -> bool {
+        let anyone = User { id: ANYONE, name: ANYONE };
+        let is_public = |statement: &Statement| {
+            let names_anyone =
+                statement.principals.iter().flatten().any(|it| it.matches(&anyone.arn(), anyone));
+            statement.allows && names_anyone && !statement.conditions.iter().any(Condition::limits_callers)
+        };
+        self.statements.iter().any(is_public)
+    }
+
+    /// Whether a statement allows a user some action on a resource, under any conditions.
+    pub fn allows_some_action_on(&self, resource: &str, user: User<'_>) -> bool {
+        let covers = |Choice { patterns, is_negated, .. }: &Choice| {
+            patterns.iter().any(|pattern| pattern.matches(resource, user)) != *is_negated
+        };
+        self.statements.iter().any(|statement| statement.allows && covers(&statement.resources))
     }
 
     /// The text, as it was given.

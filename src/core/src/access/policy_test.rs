@@ -220,3 +220,33 @@ fn only_a_policy_that_names_s3_limits_buckets() {
         );
     }
 }
+
+#[test]
+fn a_policy_is_public_if_it_allows_callers_that_it_does_not_name() {
+    let is_public = |effect: &str, principal: &str, condition: &str| {
+        let statement = format!(
+            r#"{{"Effect": "{effect}", "Principal": {principal}, "Action": "*", "Resource": "*", "Condition": {{{condition}}}}}"#
+        );
+        Policy::parse(&format!(r#"{{"Statement": [{statement}]}}"#), PolicyKind::Resource)
+            .unwrap()
+            .is_public()
+    };
+    let everyone = r#""*""#;
+    for principal in [everyone, r#"{"AWS": "*"}"#, r#"{"AWS": "arn:aws:iam::000000000000:user/*"}"#] {
+        assert!(is_public("Allow", principal, "") && !is_public("Deny", principal, ""), "{principal}");
+    }
+    assert!(!is_public("Allow", r#"{"AWS": "arn:aws:iam::000000000000:user/anna"}"#, ""));
+    for open in [
+        r#""Bool": {"aws:SecureTransport": "true"}"#,
+        r#""IpAddress": {"aws:SourceIp": "0.0.0.0/0"}"#,
+        r#""StringNotEquals": {"aws:username": "eve"}"#,
+        r#""StringLike": {"aws:username": "*"}"#,
+    ] {
+        assert!(is_public("Allow", everyone, open), "{open}");
+    }
+    for limit in
+        [r#""IpAddress": {"aws:SourceIp": "10.0.0.0/8"}"#, r#""StringLike": {"aws:username": "shop-*"}"#]
+    {
+        assert!(!is_public("Allow", everyone, limit), "{limit}");
+    }
+}

@@ -85,6 +85,9 @@ pub struct Archive {
     /// The ids of the access keys that were ever restored here. If such a key is missing, it was deleted on purpose. Since format 17.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub restored_keys: BTreeSet<String>,
+    /// The windows that the manifest in the store has as restorable, so that they survive this cluster. Since format 18.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stored_windows: BTreeSet<HistoryId>,
 }
 
 /// A command about the archive.
@@ -93,7 +96,13 @@ pub enum ArchiveCommand {
     /// Begins a new folder, if the present one is `replaces`. What the old one holds then counts as another cluster's.
     Open { replaces: String, home: Option<NodeId> },
     /// The folder has its marker, and its manifest lists these backups.
-    Published { folder: String, backups: Vec<RecordId> },
+    Published {
+        folder: String,
+        backups: Vec<RecordId>,
+        /// All windows that it has as restorable, if some of them are new. Since format 18.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        windows: Option<BTreeSet<HistoryId>>,
+    },
     /// The home node has moved all objects to the shared store.
     LeaveHome,
     /// Creates a table whose streams reach back into the archive.
@@ -210,6 +219,11 @@ impl Archive {
         self.version == 0
     }
 
+    /// Whether there is nothing to store. An unused one may know of restored keys.
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// Whether this cluster has anything in its folder, or is about to.
     pub fn has_own_records(&self) -> bool {
         self.histories.values().any(|history| history.folder == self.folder)
@@ -256,7 +270,10 @@ impl Catalog {
                 self.archive.version = self.archive.version.max(self.fresh_ms(now_ms));
                 self.replace_folder(home, &why, keeps_streams);
             }
-            ArchiveCommand::Published { folder, backups } if folder == self.archive.folder => {
+            ArchiveCommand::Published { folder, backups, windows } if folder == self.archive.folder => {
+                if let Some(windows) = windows {
+                    self.archive.stored_windows = windows;
+                }
                 self.archive.is_marked = true;
                 backups.into_iter().for_each(|id| self.archive.note_stored(id));
             }

@@ -94,8 +94,17 @@ impl Catalog {
         chosen
     }
 
+    /// Whether the cluster has two nodes. Both then have each partition: losing either stops the writes, but loses none of them.
+    fn is_pair(&self) -> bool {
+        self.format >= format::PAIRS
+            && self.nodes.keys().filter(|node| !self.leaving.contains(node)).count() == 2
+    }
+
     /// How many replicas a new partition gets.
     fn first_size(&self, absent: &BTreeSet<NodeId>) -> usize {
+        if self.is_pair() {
+            return 2;
+        }
         let alive = self.nodes.keys().filter(|node| !absent.contains(node)).count();
         target_group_size(0, self.nodes.len().min((2 * alive).saturating_sub(1)), REPLICAS)
     }
@@ -115,6 +124,7 @@ impl Catalog {
         match held.len() {
             0 => self.first_size(&(absent | &self.leaving)),
             len if len >= REPLICAS || partition.leader.is_none() => len,
+            1 if self.is_pair() => 1 + self.nodes.keys().filter(is_free).count().min(1),
             len => target_group_size(len, self.nodes.keys().filter(is_free).count(), REPLICAS),
         }
     }

@@ -84,7 +84,7 @@ pub struct Catalog {
     #[serde(default)]
     pub splits_automatically: bool,
     /// What the archive holds. Since format 11.
-    #[serde(default, skip_serializing_if = "Archive::is_unused")]
+    #[serde(default, skip_serializing_if = "Archive::is_empty")]
     pub archive: Archive,
 }
 

@@ -44,6 +44,7 @@ impl Catalog {
         compare("unswept/", &archive.unswept, &before.unswept, &mut writes);
         compare("flaws/", &archive.flaws, &before.flaws, &mut writes);
         compare("readers/", &archive.former_readers, &before.former_readers, &mut writes);
+        compare("deleted-readers/", &archive.deleted_readers, &before.deleted_readers, &mut writes);
         writes
     }
 
@@ -60,6 +61,7 @@ impl Catalog {
                 unswept: read("unswept/", stored)?,
                 flaws: read("flaws/", stored)?,
                 former_readers: read("readers/", stored)?,
+                deleted_readers: read("deleted-readers/", stored)?,
                 ..cluster.archive.clone()
             },
             names: read("name/", stored)?,
@@ -73,10 +75,20 @@ impl Catalog {
         })
     }
 
+    /// What is stored as one value. That is every member which is not named here, so a new one cannot be forgotten.
     fn without_maps(&self) -> Self {
-        let Archive { folder, home, is_marked, version, .. } = self.archive.clone();
         Self {
-            archive: Archive { folder, home, is_marked, version, ..Archive::default() },
+            archive: Archive {
+                histories: Map::default(),
+                progress: Map::default(),
+                backups: Map::default(),
+                jobs: Map::default(),
+                unswept: Map::default(),
+                flaws: Map::default(),
+                former_readers: Map::default(),
+                deleted_readers: Map::default(),
+                ..self.archive.clone()
+            },
             names: Map::default(),
             tables: Map::default(),
             partitions: Map::default(),
@@ -116,10 +128,10 @@ fn read<K: Ord + Clone + DeserializeOwned, V: Clone + DeserializeOwned>(
 mod tests {
     use super::*;
     use crate::{
-        catalog::{Command, LeaderReport, Options},
+        catalog::{Command, LeaderReport, Options, archive::DeletedReader},
         model::{
             KeyAttribute, KeySchema, KeyType, StreamViewType, TableName,
-            id::{GroupId, NodeId},
+            id::{GroupId, HistoryId, NodeId, TableId},
         },
     };
 
@@ -132,6 +144,18 @@ mod tests {
             };
         }
         count
+    }
+
+    #[test]
+    fn what_a_restore_must_know_survives_a_restart() {
+        let mut catalog = Catalog::default();
+        let reader = DeletedReader { label: "trigger audit".to_owned(), created_ms: 1, deleted_ms: 2 };
+        catalog.archive.deleted_readers.insert(TableId(1), vec![reader]);
+        catalog.archive.restored_keys.insert("WTDELETED".to_owned());
+        catalog.archive.stored_windows.insert(HistoryId(7));
+        let mut stored = BTreeMap::new();
+        store(&mut stored, catalog.changes_since(&Catalog::default()));
+        assert_eq!(Catalog::from_stored(&stored).expect("it is read"), catalog);
     }
 
     #[test]

@@ -20,27 +20,14 @@ const IMAGES: [&str; 3] = ["Keys", "NewImage", "OldImage"];
 const EVENTS: [&str; 3] = ["INSERT", "MODIFY", "REMOVE"];
 const TYPES: [&str; 8] = ["S", "N", "B", "BOOL", "NULL", "SS", "NS", "BS"];
 
-/// Why a valid pattern cannot mean what its author wants, as a sentence about it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Mistake {
-    /// No record matches.
-    #[error("{0}")]
-    NeverMatches(String),
-    /// A condition holds for every record.
-    #[error("{0}")]
-    AlwaysMatches(String),
-}
-
-/// Finds the mistake in a valid pattern, if it has one.
-pub fn mistake_in(pattern: &str) -> Option<Mistake> {
+/// Says why a valid pattern cannot mean what its author wants: no record matches, or a condition holds for every record.
+pub fn mistake_in(pattern: &str) -> Option<String> {
     let value = serde_json::from_str(pattern).ok()?;
     if let Some(why) = why_never(&mut Vec::new(), &value) {
-        return Some(Mistake::NeverMatches(format!("the filter {pattern} can never match: {why}")));
+        return Some(format!("the filter {pattern} can never match: {why}"));
     }
     let why = why_always(&[], &value)?;
-    Some(Mistake::AlwaysMatches(format!(
-        "the filter {pattern} has a condition that every record meets: {why}"
-    )))
+    Some(format!("the filter {pattern} has a condition that every record meets: {why}"))
 }
 
 /// `"exists": false` holds for all records at a place where none has a plain value.

@@ -3,14 +3,8 @@
 //! Faults are found in DynamoDB's order: first the form of the expression, then the rules for the partition key, then the attributes
 //! from left to right. Source: Amazon DynamoDB Developer Guide, "Filter expression reference for vector search".
 
-use super::{
-    ast::{Comparator, Condition, Operand, Path},
-    sharing::{Leaf, Leaves},
-};
-use crate::model::{
-    AttributeName, AttributeValue, KeyAttribute, KeyType, SharedValue,
-    vector::{VectorSchema, rounded},
-};
+use super::ast::{Comparator, Condition, Operand, Path};
+use crate::model::{AttributeName, AttributeValue, KeyAttribute, KeyType, SharedValue, vector::VectorSchema};
 
 /// Why a vector search cannot have a condition. `Display` is the message for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,16 +60,13 @@ struct Test<'a> {
 
 impl SearchCondition {
     /// Checks a bound condition against an index.
-    pub fn of(mut condition: Option<Condition>, schema: &VectorSchema) -> Result<Self, SearchFault> {
+    pub fn of(condition: Option<Condition>, schema: &VectorSchema) -> Result<Self, SearchFault> {
         let mut tests = Vec::new();
         if let Some(condition) = &condition {
             collect_tests(condition, true, &mut tests)?;
         }
         let partition_key = schema.partition.as_ref().map(|key| partition_value(&tests, key)).transpose()?;
         tests.iter().try_for_each(|test| check_attribute(test, schema))?;
-        if let Some(condition) = &mut condition {
-            round_filter_values(condition, schema);
-        }
         Ok(Self { partition_key, filter: condition })
     }
 }
@@ -163,18 +154,4 @@ fn check_attribute(test: &Test<'_>, schema: &VectorSchema) -> Result<(), SearchF
         Some(value) => Err(SearchFault::Type(name(), value.type_name(), kind.type_name())),
         None => Ok(()),
     }
-}
-
-/// Rounds the numbers that inline filters are compared with, as those in entries are rounded. The partition key stays exact, so that
-/// two tenants with long numbers never see each other's items.
-fn round_filter_values(condition: &mut Condition, schema: &VectorSchema) {
-    // Each test has one name, which comes before its values.
-    let mut is_filter = false;
-    condition.visit(&mut |leaf| match leaf {
-        Leaf::Name(name) => is_filter = schema.filters.iter().any(|filter| filter.name == *name),
-        Leaf::Value(value) if is_filter && value.type_name() == "N" => {
-            *value = rounded(value.outline().clone()).into();
-        }
-        Leaf::Value(_) => {}
-    });
 }

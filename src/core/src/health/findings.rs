@@ -143,7 +143,7 @@ impl Describer<'_> {
             findings.push(finding(
                 Severity::Warning,
                 text,
-                "Replace each such node by one with --encryption-key.",
+                "Replace each such node by one with --encryption-key, or declare its volume encrypted with --encrypted-volume.",
             ));
         }
         findings

@@ -30,7 +30,7 @@ pub struct NodeReport {
     /// The addresses of its `--join` that lead to other clusters.
     #[serde(default)]
     pub foreign_joins: BTreeSet<String>,
-    /// Whether its data directory is encrypted.
+    /// Whether its data is encrypted, in memory, or on a volume that is declared to be encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
     /// For how long trimmed records have been due to be erased from its log, seconds.

@@ -26,6 +26,14 @@ pub const BACKLOGS: u8 = 18;
 pub const FRESH_READS: u8 = 18;
 /// The first format in which a saved position names the history of its log.
 pub const HISTORIES: u8 = 18;
+/// The first format in which the log marks the writes of an undo, also in a table that records no writers.
+pub const UNDO_MARKS: u8 = 18;
+/// The first format in which a node proves that it knows the cluster's secret before it is sent that.
+pub const PEER_PROOFS: u8 = 18;
+/// The first format in which a cluster of two nodes keeps two replicas.
+pub const PAIRS: u8 = 18;
+/// The first format in which the catalog knows which recovery windows the stored manifest has.
+pub const STORED_WINDOWS: u8 = 18;
 /// The first format in which a trigger has a time for outages and a client certificate.
 pub const WEBHOOKS: u8 = 17;
 /// The first format in which the archive has triggers, consumers and access keys, and a restore can bring them back.

@@ -147,7 +147,7 @@ pub fn component(text: &str) -> Option<f32> {
     text.parse::<f32>().ok().filter(|component| component.is_finite())
 }
 
-/// Rounds a number to the nearest 64-bit float, because inline filters compare numbers as such. Other values stay as they are.
+/// Rounds a number to the nearest 64-bit float, as entries have the numbers of inline filters. Other values stay as they are.
 pub(crate) fn rounded(value: AttributeValue) -> AttributeValue {
     let AttributeValue::N(number) = &value else { return value };
     let float = number.to_string().parse::<f64>().ok();

@@ -21,8 +21,20 @@ impl Writer {
     pub const EXPIRY: &str = "(expiry)";
     /// The name in the writes of an undo.
     pub const UNDO: &str = "(undo)";
+    /// The name in the writes of an undo in a table that records no writers. No record shows it. Since format 18.
+    pub const UNSHOWN_UNDO: &str = "";
     /// The name in the writes of a trigger to its failure table.
     pub const TRIGGER: &str = "(trigger)";
+
+    /// Whether an undo has made the change.
+    pub fn is_undo(&self) -> bool {
+        [Self::UNDO, Self::UNSHOWN_UNDO].contains(&self.name.as_str())
+    }
+
+    /// Whether records show it.
+    pub fn is_shown(&self) -> bool {
+        self.name != Self::UNSHOWN_UNDO
+    }
 
     /// A writer outside of any trace.
     pub fn named(name: &str) -> Self {

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Items whose time is longer ago than this do not expire: 5 years, in seconds. DynamoDB's.
-const PAST_SECS_MAX: u64 = 5 * 365 * 24 * 60 * 60;
+pub const EXPIRY_PAST_SECS_MAX: u64 = 5 * 365 * 24 * 60 * 60;
 const PREFIX_BYTES: usize = 8 + 8 + 8 + 8;
 
 impl Expiry {
@@ -59,7 +59,7 @@ impl Expiry {
 
     /// Whether an encoded item is due for deletion at a time, seconds since 1970.
     pub fn has_expired(&self, item: &[u8], now_secs: u64) -> Result<bool, Corrupt> {
-        let due = now_secs.saturating_sub(PAST_SECS_MAX)..=now_secs;
+        let due = now_secs.saturating_sub(EXPIRY_PAST_SECS_MAX)..=now_secs;
         Ok(self.time_of(item)?.is_some_and(|secs| due.contains(&secs)))
     }
 
@@ -81,7 +81,7 @@ impl Expiry {
 
     /// The keys of the items that have expired before a time, seconds since 1970.
     pub fn expired(&self, table: TableId, now_secs: u64) -> Span {
-        let first = self.key(table, now_secs.saturating_sub(PAST_SECS_MAX).max(1), &[]);
+        let first = self.key(table, now_secs.saturating_sub(EXPIRY_PAST_SECS_MAX).max(1), &[]);
         (first, Some(self.key(table, now_secs, &[])))
     }
 }
@@ -179,8 +179,8 @@ mod tests {
         let (from, to) = expiry.expired(TableId(1), now);
         let to = to.expect("an end");
         let is_in = |secs| (from.clone()..to.clone()).contains(&expiry.key(TableId(1), secs, b"key"));
-        assert!(is_in(now - 1) && is_in(now - PAST_SECS_MAX));
-        assert!(!is_in(now) && !is_in(now - PAST_SECS_MAX - 1));
+        assert!(is_in(now - 1) && is_in(now - EXPIRY_PAST_SECS_MAX));
+        assert!(!is_in(now) && !is_in(now - EXPIRY_PAST_SECS_MAX - 1));
         let old = Expiry { generation: 2, ..expiry.clone() }.key(TableId(1), now - 1, b"key");
         assert!(!(from..to).contains(&old));
         let (from, to) = stale_expiry_keys(3, TableId(1), 7);

@@ -15,7 +15,11 @@ use crate::{
         ast::{Condition, Projection},
         sharing::{Leaf, Leaves},
     },
-    model::{Corrupt, lookup::Entries, vector::VectorIndex},
+    model::{
+        AttributeValue, Corrupt, codec,
+        lookup::Entries,
+        vector::{VectorIndex, rounded},
+    },
 };
 
 /// The most bytes of encoded items in the result of a search. DynamoDB's limit has the same number.
@@ -114,19 +118,44 @@ impl Nearest {
     }
 }
 
+/// An entry that may meet the condition.
+struct Candidate {
+    distance: f64,
+    /// Whether only its item can tell, because the entry has rounded numbers.
+    is_doubtful: bool,
+}
+
 impl VectorSearch {
-    /// The distance of a stored entry. `None`: the entry does not meet the condition.
-    fn distance_of(&self, stored: &[u8]) -> Result<Option<f64>, Corrupt> {
+    /// The numbers of the condition, rounded as those in entries are. Any other number in an entry compares as the exact one does.
+    fn rounded_numbers(&self) -> Vec<AttributeValue> {
+        let mut numbers = Vec::new();
+        self.filter.clone().visit(&mut |leaf| match leaf {
+            Leaf::Value(value) if value.type_name() == "N" => numbers.push(rounded(value.outline().clone())),
+            Leaf::Value(_) | Leaf::Name(_) => {}
+        });
+        numbers
+    }
+
+    /// `None`: the stored entry does not meet the condition. `numbers`: see [`Self::rounded_numbers`].
+    fn candidate(&self, stored: &[u8], numbers: &[AttributeValue]) -> Result<Option<Candidate>, Corrupt> {
         let schema = &self.index.schema;
         let (_, entry) = split(stored)?;
         let too_short = Corrupt { what: "a vector that is too short", offset: 0 };
         let (vector, attributes) = entry.split_at_checked(schema.vector_bytes()).ok_or(too_short)?;
-        if let Some(filter) = &self.filter
-            && !filter.holds(Subject::Encoded(attributes))?
-        {
+        let mut is_doubtful = false;
+        for filter in schema.filters.iter().filter(|_| !numbers.is_empty()) {
+            if let Some(value) = Entries::of_item(attributes).find(filter.name.as_str())? {
+                is_doubtful |= numbers.contains(&codec::decode_value(value)?);
+            }
+        }
+        if !is_doubtful && !self.holds_for(attributes)? {
             return Ok(None);
         }
-        Ok(Some(schema.function.distance(&self.vector, vector)))
+        Ok(Some(Candidate { distance: schema.function.distance(&self.vector, vector), is_doubtful }))
+    }
+
+    fn holds_for(&self, item: &[u8]) -> Result<bool, Corrupt> {
+        self.filter.as_ref().map_or(Ok(true), |filter| filter.holds(Subject::Encoded(item)))
     }
 
     /// What the search returns of an encoded item.
@@ -163,10 +192,15 @@ pub fn search_page<V: View + ?Sized>(
         ENTRY_OVERHEAD_BYTES + COMPARISON_BYTES * search.filter.as_ref().map_or(0, comparisons);
     let mut work_bytes = 0;
     let mut corrupt = None;
+    let numbers = search.rounded_numbers();
+    let mut doubtful = Vec::new();
     let read = view.range(borrowed(from), borrowed(to), false, &mut |key, stored| {
-        match search.distance_of(stored) {
-            Ok(Some(distance)) if distance <= distance_max && distance < nearest.distance_max() => {
-                nearest.insert(Neighbor { distance, key: Bytes::copy_from_slice(key), item: None });
+        match search.candidate(stored, &numbers) {
+            Ok(Some(Candidate { distance, is_doubtful }))
+                if distance <= distance_max && distance < nearest.distance_max() =>
+            {
+                let neighbor = Neighbor { distance, key: Bytes::copy_from_slice(key), item: None };
+                if is_doubtful { doubtful.push(neighbor) } else { nearest.insert(neighbor) }
             }
             Ok(_) => {}
             Err(error) => {
@@ -184,6 +218,16 @@ pub fn search_page<V: View + ?Sized>(
     });
     read.map_err(Error::View)?;
     corrupt.map_or(Ok(()), Err)?;
+    // The nearest first, so that few items are read.
+    doubtful.sort_by(|one, other| one.distance.total_cmp(&other.distance));
+    for neighbor in doubtful {
+        if neighbor.distance > nearest.distance_max() {
+            break;
+        }
+        if search.holds_for(&item_of(view, &neighbor)?)? {
+            nearest.insert(neighbor);
+        }
+    }
     page.neighbors = nearest.neighbors;
     fetch_items(view, search, &mut page.neighbors)?;
     Ok(page)
@@ -210,6 +254,13 @@ fn borrowed(bound: &Bound<Bytes>) -> Bound<&[u8]> {
     bound.as_ref().map(Bytes::as_ref)
 }
 
+fn item_of<V: View + ?Sized>(view: &V, neighbor: &Neighbor) -> Result<Bytes, Error<V::Error>> {
+    let (table, _) = table_and_hash(&neighbor.key).ok_or(Corrupt { what: "a stored key", offset: 0 })?;
+    let key = stored_in(Space::Items, table, item_key(&neighbor.key));
+    let item = get(view, &key).map_err(Error::View)?;
+    Ok(item.ok_or(Corrupt { what: "a vector without its item", offset: 0 })?)
+}
+
 /// Gives neighbors their items, as far as these fit into a result.
 fn fetch_items<V: View + ?Sized>(
     view: &V,
@@ -218,11 +269,7 @@ fn fetch_items<V: View + ?Sized>(
 ) -> Result<(), Error<V::Error>> {
     let mut bytes = 0;
     for neighbor in neighbors {
-        let (table, _) = table_and_hash(&neighbor.key).ok_or(Corrupt { what: "a stored key", offset: 0 })?;
-        let key = stored_in(Space::Items, table, item_key(&neighbor.key));
-        let item = get(view, &key).map_err(Error::View)?;
-        let item = item.ok_or(Corrupt { what: "a vector without its item", offset: 0 })?;
-        let projected = search.project(&item)?;
+        let projected = search.project(&item_of(view, neighbor)?)?;
         bytes += projected.len();
         if bytes > RESULT_BYTES_MAX {
             break;

@@ -44,10 +44,14 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
         }
         let due = Instant::now() + node.archive().settings.interval / 6;
         let is_urgent = |it: &Arc<Catalog>| {
-            !it.archive.backups.is_same(&known.backups) || it.archive.folder != known.folder
+            !it.archive.backups.is_same(&known.backups)
+                || it.archive.folder != known.folder
+                || has_new_window(it)
         };
         drop(timeout_at(due, catalog.wait_for(is_urgent)).await);
-        let is_new = |it: &Arc<Catalog>| it.archive.version != known.version && !it.archive.folder.is_empty();
+        let is_new = |it: &Arc<Catalog>| {
+            (it.archive.version != known.version || has_new_window(it)) && !it.archive.folder.is_empty()
+        };
         let Ok(current) =
             timeout_at(audit_due, catalog.wait_for(is_new)).await.map(|it| it.map(|it| it.clone()))
         else {
@@ -66,8 +70,9 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
         let is_listed = |backup: &Backup| !backup.is_stored && backup.is_complete();
         let backups: Vec<_> =
             archive.backups.iter().filter(|(_, it)| is_listed(it)).map(|(id, _)| *id).collect();
-        let is_news = !archive.is_marked || !backups.is_empty();
-        let command = ArchiveCommand::Published { folder: archive.folder.clone(), backups };
+        let windows = has_new_window(&current).then(|| archive.ready_windows());
+        let is_news = !archive.is_marked || !backups.is_empty() || windows.is_some();
+        let command = ArchiveCommand::Published { folder: archive.folder.clone(), backups, windows };
         if is_news && node.archive_command(command).await.is_err() {
             sleep(RETRY_DELAY).await;
             continue;
@@ -75,6 +80,12 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
         known = archive.clone();
         published.send_replace(Some(current));
     }
+}
+
+/// Whether a table can be restored, but only this catalog knows so.
+fn has_new_window(catalog: &Catalog) -> bool {
+    let archive = &catalog.archive;
+    catalog.format >= format::STORED_WINDOWS && !archive.ready_windows().is_subset(&archive.stored_windows)
 }
 
 /// Whether the store lacks a manifest with one of these digests as its newest.
@@ -93,11 +104,15 @@ async fn is_lost(node: &Node, folder: &str, written: Digests) -> Result<bool, Er
 }
 
 /// The contents of the manifests, in the order of [`manifest_paths`]; `None`: the cluster's format does not have it.
-fn contents(catalog: &Catalog) -> [Option<Vec<u8>>; 3] {
+///
+/// `is_exposed`: whether the store is outside the data directory, and has no key.
+fn contents(catalog: &Catalog, is_exposed: bool) -> [Option<Vec<u8>>; 3] {
     let archive = &catalog.archive;
     let [tables, backups] =
         ManifestKind::ALL.map(|kind| format::encode(&archive.manifest(&archive.folder, kind)));
-    let service = (catalog.format >= format::SERVICE).then(|| format::encode(&catalog.service()));
+    let service = (catalog.format >= format::SERVICE).then(|| catalog.service());
+    let service =
+        service.map(|service| format::encode(&if is_exposed { service.without_secrets() } else { service }));
     [service, Some(tables), Some(backups)]
 }
 
@@ -114,7 +129,8 @@ async fn write_manifests(node: &Node, catalog: &Arc<Catalog>, written: &mut Dige
         store.put(&marker_path(&archive.folder), Bytes::new()).await?;
     }
     let copy = catalog.clone();
-    let encode = node.environment().blocking(move || contents(&copy));
+    let is_exposed = node.archive().settings.shared.as_ref().is_some_and(|(_, keys)| keys.current.is_none());
+    let encode = node.environment().blocking(move || contents(&copy, is_exposed));
     let contents = encode.await.map_err(|error| Error::Unavailable(error.to_string()))?;
     for ((folder, content), written) in manifest_paths(&archive.folder).into_iter().zip(contents).zip(written)
     {

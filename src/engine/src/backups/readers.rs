@@ -64,7 +64,9 @@ pub(super) async fn restore(run: &Run<'_>, restore: &Restore) -> Result<(), Fail
     let only_note = |note: String| RestoredReaders { notes: vec![note], ..RestoredReaders::default() };
     let archived = run.in_archive(|| readers_in(run.node, &recipe.folder, service.source)).await;
     let of_deleted = archived.iter().flatten().flat_map(|archived| archived.notes_on_deleted(time_ms));
-    let of_deleted: Vec<String> = of_deleted.collect();
+    let of_secrets =
+        archived.iter().flatten().filter(|_| service.with_triggers).flat_map(Readers::notes_on_secrets);
+    let more_notes: Vec<String> = of_deleted.chain(of_secrets).collect();
     let mut readers = match archived {
         Err(failure) if service.with_triggers => return Err(failure),
         Err(failure) => only_note(format!(
@@ -82,7 +84,7 @@ pub(super) async fn restore(run: &Run<'_>, restore: &Restore) -> Result<(), Fail
             }
         },
     };
-    readers.notes.extend(of_deleted);
+    readers.notes.extend(more_notes);
     // A restore of a point in time brings the failure tables along, but a backup has only its own table.
     if restore.backup.is_some() {
         readers.notes.extend(notes_on_failure_tables(&run.node.catalog(), &readers));

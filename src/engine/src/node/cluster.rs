@@ -5,11 +5,13 @@ use std::sync::atomic::Ordering;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::PoisonError,
+    time::Duration,
 };
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use watertable_core::{
-    catalog::{Catalog, Command, MemberCommand, Share},
+    catalog::{Catalog, Command, MemberCommand, REPLICAS, Share},
     health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
     model::id::{GroupId, NodeId, Position, TableId, TriggerId},
     tree::CollectTree,
@@ -35,6 +37,9 @@ use crate::telemetry::{FunctionCall, LoadSample, duration_gauge, gauge, render_p
 
 /// The health of more partitions than this is not assessed on the threads of Raft.
 const ASSESSED_INLINE_MAX: usize = 500;
+/// How long a new table waits for the voters of a new cluster, and how often it looks.
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
+const VOTERS_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Node {
     /// The cluster's id.
@@ -162,6 +167,31 @@ impl Node {
     /// The current health, without the names of tables if those must stay out of the log.
     pub(crate) async fn health_for_log(&self) -> Health {
         self.assess_health(true, self.is_encrypted()).await
+    }
+
+    /// Waits until the catalog has as many voters as a new partition gets replicas. The nodes of a new cluster vote a moment after
+    /// they have joined. Until then, the loss of the first node would leave all tables without a catalog.
+    pub(crate) async fn require_voters(&self) -> Result<(), Error> {
+        let has_voters = || {
+            let catalog = self.catalog();
+            let usable =
+                catalog.nodes.keys().filter(|node| self.is_up(**node) && !catalog.leaving.contains(*node));
+            self.catalog_group().status().voters.len() > 1 || usable.count() < REPLICAS
+        };
+        let deadline = Instant::now() + VOTERS_TIMEOUT;
+        while !has_voters() {
+            if Instant::now() >= deadline {
+                return Err(Error::unavailable("the new nodes do not vote in the catalog yet"));
+            }
+            tokio::time::sleep(VOTERS_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The nodes that respond, and store their data in the clear.
+    pub(super) async fn unprotected_nodes(&self) -> Vec<NodeId> {
+        let reports = self.broadcast(GetCondition).await.into_iter();
+        reports.filter(|(_, report)| !report.is_encrypted).map(|(node, _)| node).collect()
     }
 
     async fn assess_health(&self, is_fresh: bool, hides_names: bool) -> Health {
@@ -337,7 +367,7 @@ impl NodeRequest for GetCondition {
             cut_off: node.shared.peers.cut_off(),
             is_throttling: node.metrics().is_throttling(),
             foreign_joins: node.shared.foreign_joins.addresses(),
-            is_encrypted: node.is_encrypted(),
+            is_encrypted: node.is_protected(),
             backlog_bytes: node.metrics().backlog_bytes.load(Ordering::Relaxed),
             backlog_room_bytes: backlog::room_bytes(node),
             erasure_backlog_seconds: node.log().erasure_backlog().as_secs(),

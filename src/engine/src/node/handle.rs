@@ -63,6 +63,10 @@ pub(super) struct Shared {
     pub key_files: Option<Arc<KeyFiles>>,
     /// Whether everyone may use gRPC without an access key.
     pub insecure_grpc: bool,
+    /// See [`Settings::is_volume_protected`](super::Settings::is_volume_protected).
+    pub is_volume_protected: bool,
+    /// Whether it has stopped because it is in the wrong cluster.
+    pub is_misplaced: std::sync::atomic::AtomicBool,
     /// The origins of web pages that may use this node while there are no access keys.
     pub cors: Vec<String>,
     pub admission: AdmissionControl,

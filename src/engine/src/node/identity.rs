@@ -42,9 +42,16 @@ async fn join(settings: &Settings, environment: &Environment, address: &str) -> 
         zone: settings.zone.clone(),
         nonce,
         format: settings.format.into(),
+        is_unprotected: environment.encryption.is_none() && !settings.is_volume_protected,
     };
     let (token, secret) = (settings.token.clone(), settings.cluster_secret.clone());
-    let joining = Joining { request, token, secret, has_tls: settings.tls.is_some() };
+    let joining = Joining {
+        request,
+        token,
+        secret,
+        has_tls: settings.tls.is_some(),
+        random: environment.random.clone(),
+    };
     joining.ask(&settings.join, environment.connector.clone()).await.map_err(StartError::Join)
 }
 

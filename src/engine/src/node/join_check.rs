@@ -1,7 +1,7 @@
 //! Finds the addresses of `--join` that lead to another cluster.
 //!
 //! A node's cluster is in its data directory, so `--join` cannot change it. But an operator who names a node of another
-//! cluster takes the two for one, and may send clients to both.
+//! cluster takes the two for one, and may send clients to both. A node that is alone then stops (`misplacement`).
 
 use std::{
     collections::BTreeSet,
@@ -66,6 +66,7 @@ impl Node {
                 if !is_foreign {
                     return;
                 }
+                self.stop_if_alone(&format!("--join names {address}, which is in another cluster"));
             }
             sleep(PAUSE).await;
         }

@@ -465,7 +465,7 @@ pub(crate) fn project(projection: &RecordBuilder, change: LoggedChange) -> Resul
         event_id: change.event_id.unwrap_or_else(|| projection.event_id(cursor, change.salt)),
         is_expiry: change.is_expiry,
         transaction: change.transaction,
-        writer: change.writer,
+        writer: change.writer.filter(|writer| writer.is_shown()),
         committed_ms: change.committed_ms.unwrap_or(change.now_ms),
         ..record
     })

@@ -14,12 +14,16 @@ use tokio::{
 use watertable_core::{
     catalog::{Catalog, Command, LeaderReport, REPLICAS},
     expression,
-    model::id::{GroupId, NodeId},
+    model::{
+        format,
+        id::{GroupId, NodeId},
+    },
 };
 use watertable_log::{self as log, Log};
 use watertable_net::{
     http_client::{DeniedAddresses, HttpClient},
     peers::{Clocks, LocalNode, Peers},
+    proof::Challenger,
     tls::{CertificateSource, Invitation, SECRET_LEN_MIN, Tls},
 };
 use watertable_raft::{self as raft, Group, LogStore, Throttle};
@@ -96,7 +100,9 @@ pub struct Settings {
     pub insecure_grpc: bool,
     /// The keys that encrypt the data directory; absent: it is not encrypted.
     pub master_keys: Option<MasterKeys>,
-    /// The origins of web pages that may use this node while there are no access keys.
+    /// Whether its data is protected without master keys: it is in memory, or on a volume that is declared to be encrypted.
+    pub is_volume_protected: bool,
+    /// The origins of foreign web pages that may use this node.
     pub cors: Vec<String>,
     /// Bytes of recent log entries kept in memory.
     pub tail_bytes: usize,
@@ -214,7 +220,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
     raft::restore_lost_votes(&log).await.map_err(io_error("the log cannot be written"))?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
-    let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address))?;
+    let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address), catalog.clone())?;
     let stored_identity = secrets.save_before_start(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
@@ -227,6 +233,8 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         identity_file: IdentityFile::new(environment.clone(), data.clone(), stored_identity),
         key_files: key_files.map(Arc::new),
         insecure_grpc: settings.insecure_grpc,
+        is_volume_protected: settings.is_volume_protected,
+        is_misplaced: Default::default(),
         cors: settings.cors.clone(),
         admission: AdmissionControl::new(metrics.clone()),
         archive: ArchiveAccess::new(settings.archive.clone(), &environment),
@@ -372,6 +380,7 @@ fn connect(
     settings: &Settings,
     environment: &Environment,
     me: LocalNode,
+    catalog: watch::Receiver<Arc<Catalog>>,
 ) -> Result<(Peers, Option<Arc<Tls>>), StartError> {
     if settings.tls.is_some() && me.secrets.borrow().current.reveal().len() < SECRET_LEN_MIN {
         return Err(StartError::Incompatible(format!(
@@ -382,7 +391,14 @@ fn connect(
     let plain = environment.connector.clone();
     let tls =
         settings.tls.clone().map(|source| Arc::new(Tls::new(source, me.secrets.subscribe(), plain.clone())));
-    let connector = tls.clone().map_or(plain, |tls| tls);
+    let connector = Arc::new(Challenger {
+        plain,
+        secure: tls.clone().map(|tls| tls as _),
+        cluster_id: me.cluster_id.clone(),
+        secrets: me.secrets.subscribe(),
+        is_understood: Arc::new(move || catalog.borrow().format >= format::PEER_PROOFS),
+        random: environment.random.clone(),
+    });
     let clocks = Clocks { wall: environment.clock.clone(), monotonic: environment.monotonic.clone() };
     let peers =
         Peers::new(me, connector, clocks, settings.timing.heartbeat * 2, environment.group_threads.clone());

@@ -120,8 +120,16 @@ pub async fn rotate_key(caller: &Guarded, key: &str, overlap_ms: u64) -> Result<
 }
 
 /// Deletes the access key with this id or name.
-pub async fn delete_key(caller: &Guarded, key: &str) -> Result<(), Error> {
-    caller.node().command(Command::DeleteAccessKey { id: find(caller, key).await? }).await.map(drop)
+pub async fn delete_key(caller: &Guarded, key: &str, allows_last: bool) -> Result<(), Error> {
+    let id = find(caller, key).await?;
+    caller.node().catch_up().await?;
+    if !allows_last && caller.node().catalog().access_keys.keys().all(|other| *other == id) {
+        return Err(invalid(
+            "this is the last access key, and without it the nodes accept local clients that have none. Create another key \
+             first, or run `watertable key delete --yes`",
+        ));
+    }
+    caller.node().command(Command::DeleteAccessKey { id }).await.map(drop)
 }
 
 /// What a restore of access keys has done.
@@ -154,11 +162,19 @@ pub async fn restore_keys(caller: &Guarded, from: &str) -> Result<RestoredKeys, 
     if before.cluster_id.split('.').next() == Some(cluster_of(folder)) {
         return Ok(only_note("the source is this cluster, so its access keys stay as they are"));
     }
-    let Some(Service { mut keys, .. }) = service_in(node, folder).await.map_err(archive_error)? else {
+    let Some(Service { mut keys, keys_left_out, .. }) =
+        service_in(node, folder).await.map_err(archive_error)?
+    else {
         return Ok(only_note(
             "access keys are not restored: the archive was written by a version before 0.5, which did not keep them",
         ));
     };
+    if let Some(count) = keys_left_out {
+        return Err(Error::Invalid(format!(
+            "the archive lacks the cluster's {count} access keys, because it had no key of its own (--archive-key). Create new \
+             keys, and restore without --with-keys"
+        )));
+    }
     keys.retain(|id, _| !before.access_keys.contains_key(id));
     let mut restored = RestoredKeys::default();
     for (id, key) in keys.extract_if(.., |id, _| before.archive.restored_keys.contains(id)) {

@@ -90,6 +90,8 @@ pub struct Window {
     pub times_ms: RangeInclusive<u64>,
     /// Whether the archive has the first copy of the table. Until then, a restore waits.
     pub is_ready: bool,
+    /// Whether it can be restored without this cluster; `None`: the cluster's format does not tell.
+    pub is_stored: Option<bool>,
     pub is_own: bool,
     pub size: Size,
     /// Why the moments after it cannot be restored, if a flaw ends it.
@@ -112,6 +114,8 @@ impl Window {
                 .filter(|it| times_ms.end() < it.times_ms.start())
                 .map(|it| it.cause.to_string()),
             is_ready: archive.restorable(id).is_some(),
+            is_stored: (catalog.format >= format::STORED_WINDOWS)
+                .then(|| history.folder != archive.folder || archive.stored_windows.contains(&id)),
             is_own: history.folder == archive.folder,
             size: archive.size(id).0,
             times_ms,

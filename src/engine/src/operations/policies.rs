@@ -51,6 +51,12 @@ pub fn parse(caller: &Guarded, text: &str, is_stream: bool) -> Result<ResourcePo
             wrong.join(", ")
         )));
     }
+    if policy.is_public() {
+        return Err(invalid(
+            "Resource-based policy grants unbounded access in one or more elements. Please revise the policy to ensure \
+             least-privilege form of access",
+        ));
+    }
     Ok(ResourcePolicy { policy, revision: caller.now_ms() })
 }
 

@@ -47,6 +47,8 @@ pub enum RestoreSource {
 /// What a restore brings besides the items and the indexes.
 #[derive(Default)]
 pub struct Extras {
+    /// The table's resource policy, which DynamoDB leaves behind. A key that it denies could read the new table without it.
+    pub with_policy: bool,
     /// The stream, time to live, tags, policies and the other settings that DynamoDB leaves behind.
     pub with_settings: bool,
     /// The triggers and consumers, and with them the settings.
@@ -68,7 +70,7 @@ pub async fn plan(
     target: &str,
     extras: Extras,
 ) -> Result<PlannedRestore, Error> {
-    let Extras { with_settings, with_triggers, failure_table_suffix } = extras;
+    let Extras { with_policy, with_settings, with_triggers, failure_table_suffix } = extras;
     if with_triggers {
         caller.node().require_format(format::SERVICE, "restores with triggers")?;
     }
@@ -96,7 +98,6 @@ pub async fn plan(
                 from: None,
                 window,
                 keeps_names,
-                means_table_in_use: true,
                 prefers_successor: false,
             };
             let chosen = sources::plan(caller, request)
@@ -131,6 +132,8 @@ pub async fn plan(
         failure_table_suffix,
         ..ServiceRestore::default()
     };
+    let policy =
+        definition.options.policies.remove(&None).filter(|_| with_policy || with_settings || with_triggers);
     if !with_settings && !with_triggers {
         service.notes.extend(definition.note_on_settings());
         let Options { billing, on_demand_throughput, encryption, .. } = definition.options;
@@ -139,6 +142,10 @@ pub async fn plan(
         (definition.stream, definition.expiry, definition.period_ms, definition.has_long_streams) =
             Default::default();
     }
+    definition
+        .options
+        .policies
+        .extend(policy.map(|policy| (None, policy.for_other_table(&source, &definition.name))));
     if definition.options.records_writers {
         caller.node().require_format(format::WRITERS, "restores of tables that record their writers")?;
     }
@@ -228,6 +235,10 @@ pub(super) async fn start_job(
         definition.options.on_demand_ms = (definition.options.billing == Billing::OnDemand).then_some(id.ms);
         Ok::<_, Error>(Box::new(definition.create(partitions as u32, id.ms)))
     };
+    if let Some(target) = job.task.target() {
+        node.require_encryption(target.definition.options.encryption.as_ref()).await?;
+        node.require_voters().await?;
+    }
     let table = job.task.target().map(|target| create(&target.definition)).transpose()?;
     node.archive_command(ArchiveCommand::StartJob { id, job: job.into(), table }).await?;
     let catalog = node.catalog();

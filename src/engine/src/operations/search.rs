@@ -81,7 +81,7 @@ impl Selection {
         let filter =
             Filter::parse(&self.filters).map_err(|error| invalid(format!("{error} {}", error.reason)))?;
         if let Some(mistake) = self.filters.iter().find_map(|pattern| mistake_in(pattern)) {
-            return Err(invalid(mistake.to_string()));
+            return Err(invalid(mistake));
         }
         let (schema, view_type) = (&search.table().key_schema, search.stream()?.view_type);
         check_filter(&filter, view_type)?;

@@ -43,7 +43,6 @@ pub struct SourceRequest {
     pub from: Option<String>,
     pub window: Option<HistoryId>,
     pub keeps_names: bool,
-    pub means_table_in_use: bool,
     pub prefers_successor: bool,
 }
 
@@ -79,8 +78,7 @@ pub struct PlannedTable {
 
 /// Plans a restore. Changes no table.
 pub async fn plan(caller: &Guarded, request: SourceRequest) -> Result<RestorePlan, Error> {
-    let SourceRequest { tables, time_ms, from, window, keeps_names, means_table_in_use, prefers_successor } =
-        request;
+    let SourceRequest { tables, time_ms, from, window, keeps_names, prefers_successor } = request;
     let node = caller.node();
     if tables.is_empty() {
         caller.authorize_listing_backups()?;
@@ -101,7 +99,6 @@ pub async fn plan(caller: &Guarded, request: SourceRequest) -> Result<RestorePla
         from,
         window,
         keeps_names,
-        means_table_in_use,
         prefers_successor,
         ..SourceQuery::default()
     };
@@ -169,7 +166,7 @@ async fn choose(node: &Node, query: SourceQuery) -> Result<Sources, Error> {
     let choose = |unreadable| {
         node.catalog().choose_sources(&SourceQuery { unreadable, now_ms: node.now_ms(), ..query.clone() })
     };
-    if !query.means_table_in_use && query.window.is_none() {
+    if query.window.is_none() {
         // A lost cluster may have the tables that are meant. If the store is down, the records that are known must do.
         drop(timeout(LOOKUP_TIMEOUT, discover(node, false)).await);
     }

@@ -71,6 +71,8 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     if table.options.records_writers {
         caller.node().require_format(format::WRITERS, "records that name their writers")?;
     }
+    caller.node().require_encryption(table.options.encryption.as_ref()).await?;
+    caller.node().require_voters().await?;
     let mut options = table.options;
     if options.billing == Billing::OnDemand {
         options.on_demand_ms = Some(caller.now_ms());
@@ -318,6 +320,7 @@ pub async fn replace_stream(caller: &Guarded, name: &str, view_type: StreamViewT
 /// Changes the options of a table.
 pub async fn update_options(caller: &Guarded, name: &str, change: OptionsChange) -> Result<Table, Error> {
     let name = authorize(caller, name)?;
+    caller.node().require_encryption(change.encryption.as_ref()).await?;
     caller
         .node()
         .command(Command::UpdateOptions { name: name.clone(), change, now_ms: caller.now_ms() })

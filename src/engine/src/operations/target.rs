@@ -12,7 +12,7 @@ use watertable_core::{
         ast::{Condition, Path, Update},
     },
     model::{
-        self, AttributeValue, EncodedItem, Item, KeySchema, TableName, Writer, codec, id::TableId,
+        self, AttributeValue, EncodedItem, Item, KeySchema, TableName, Writer, codec, format, id::TableId,
         index::Unfit, lookup::Entries, outline_of_item,
     },
     partition::{
@@ -60,10 +60,12 @@ impl Target {
         Ok(Self { catalog, id, writer })
     }
 
-    /// Has the records name a part of Watertable instead of the caller. They keep the caller's trace.
-    pub(crate) fn written_by(self, name: &str) -> Self {
-        let renamed = |writer: Arc<Writer>| Arc::new(Writer { name: name.to_owned(), ..*writer });
-        Self { writer: self.writer.map(renamed), ..self }
+    /// Has the log name an undo instead of the caller, so that a later undo knows these writes. They keep the caller's trace.
+    pub(crate) fn written_by_undo(self) -> Self {
+        let renamed = |writer: Arc<Writer>| Writer { name: Writer::UNDO.to_owned(), ..*writer };
+        let unshown =
+            (self.catalog.format >= format::UNDO_MARKS).then(|| Writer::named(Writer::UNSHOWN_UNDO));
+        Self { writer: self.writer.map(renamed).or(unshown).map(Arc::new), ..self }
     }
 
     fn unconditional(&self, key: Bytes, action: WriteAction) -> Write {

@@ -18,7 +18,7 @@ use tokio::{
 };
 use watertable_core::{
     catalog::AuditOutcome,
-    model::{self, index::Expiry},
+    model::index::Expiry,
     search::{Order, Selector, Stretch},
     stream::{CLOCK_OFFSET_MS_MAX, Record, StreamArn, label_of},
     undo::{self, Ledger, Outcome, Reversal, Rules},
@@ -53,6 +53,7 @@ pub struct Request {
     pub selection: Selection,
     pub allows_partial: bool,
     pub allows_expired: bool,
+    pub reverts_undos: bool,
     pub by_attribute: bool,
     /// See [`Rules::kept_attributes`].
     pub kept_attributes: BTreeSet<String>,
@@ -131,7 +132,7 @@ pub async fn begin(
         return Err(invalid(format!("the range reaches into the future: it is {}Z", label_of(now_ms))));
     }
     let permit = node.admit_undo(request.writes)?;
-    let target = Target::look_up(caller, &arn.table).await?.written_by(model::Writer::UNDO);
+    let target = Target::look_up(caller, &arn.table).await?.written_by_undo();
     if target.id() != search.table().id {
         return Err(Error::no_table());
     }
@@ -140,6 +141,7 @@ pub async fn begin(
         .map(|(attribute, generation)| (Expiry { attribute, generation, first_hash: 0 }, asked_ms / 1000));
     let rules = Rules {
         allows_partial: request.allows_partial,
+        reverts_undos: request.reverts_undos,
         by_attribute: request.by_attribute,
         kept_attributes: request.kept_attributes.clone(),
         expiry,
@@ -347,11 +349,11 @@ impl Undo {
         let range = self.request.selection.from_ms..=self.report.to_ms;
         let add_all = move |ledger: &mut Ledger| {
             changes.into_iter().try_fold(0, |selected, change| {
-                // The log has the new image even if the stream does not show it.
-                let new_image = change.new.clone();
+                // The log has the new image and the mark of an undo, even if the stream does not show them.
+                let (new_image, writer) = (change.new.clone(), change.writer.clone());
                 let record = project(&builder, change)?;
                 let is_selected = range.contains(&record.committed_ms) && selector.matches(&record)?;
-                ledger.add(Record { new_image, ..record }, is_selected)?;
+                ledger.add(Record { new_image, writer, ..record }, is_selected)?;
                 Ok(selected + u64::from(is_selected))
             })
         };
@@ -437,6 +439,11 @@ impl Undo {
         let work = move || work(&mut ledger.lock().unwrap_or_else(PoisonError::into_inner));
         self.caller.node().run_blocking(work).await?.map_err(|error| match error {
             undo::Error::Scratch(_) => Error::LimitExceeded(error.to_string()),
+            undo::Error::RevertsUndo { at_ms } => invalid(format!(
+                "the range has a write of an earlier undo, at {}Z, but not the change that it took back. So this would bring \
+                 that change back. To repeat an undo, give its exact times. To take an undo back, give --revert-undo",
+                label_of(at_ms)
+            )),
             undo::Error::Corrupt(error) => corrupt(error),
         })
     }

@@ -13,6 +13,7 @@ use watertable_wire::rpc::{Connector, Io};
 /// (instances and EKS), Google, Alibaba, Azure, Oracle, Akamai and Scaleway.
 const METADATA: &str = "169.254.0.0/16 fe80::/10 fd00:ec2::254 fd00:ec2::23 fd20:ce::254 100.100.100.200 168.63.129.16 \
                         192.0.0.192 fd00:c1::a9fe:a9fe fd00:a9fe:a9fe::1 fd00:42::42";
+const ALLOW_METADATA: &str = "allow-metadata";
 /// A connection to an unspecified address reaches this machine, too.
 const LOOPBACK: &str = "127.0.0.0/8 0.0.0.0/8 ::1 ::";
 /// Sources: RFC 1918, 6598, 4193.
@@ -29,7 +30,7 @@ pub struct UnknownAddresses(String);
 
 impl DeniedAddresses {
     /// Parses addresses, ranges, and the words `metadata`, `loopback` and `private`, which includes the other two.
-    pub fn parse(texts: &[String]) -> Result<Self, UnknownAddresses> {
+    fn parse(texts: &[String]) -> Result<Self, UnknownAddresses> {
         let lists = texts.iter().flat_map(|text| match text.as_str() {
             "metadata" => vec![METADATA],
             "loopback" => vec![LOOPBACK],
@@ -41,6 +42,14 @@ impl DeniedAddresses {
             parsed.ok_or_else(|| UnknownAddresses(text.to_owned()))
         };
         lists.flat_map(|list| list.split(' ')).map(range).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// The addresses that an operator names, and `metadata`, unless the word `allow-metadata` is among them.
+    pub fn of_operator(texts: &[String]) -> Result<Self, UnknownAddresses> {
+        let (waivers, mut texts): (Vec<String>, Vec<String>) =
+            texts.iter().cloned().partition(|text| text == ALLOW_METADATA);
+        texts.extend(waivers.is_empty().then(|| "metadata".to_owned()));
+        Self::parse(&texts)
     }
 
     fn contains(&self, address: IpAddr) -> bool {
@@ -59,7 +68,7 @@ impl Connector for Filtering {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Io>> {
         let (denied, below) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
-            let why = "the operator has forbidden calls to this address (--function-deny)";
+            let why = "calls to this address are forbidden (--function-deny)";
             let mut result = Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
             for found in tokio::net::lookup_host(address).await? {
                 if result.is_err() && !denied.contains(found.ip()) {
@@ -92,6 +101,16 @@ mod tests {
         ] {
             assert_eq!(denied.contains(address.parse().unwrap()), is_denied, "{address}");
         }
+    }
+
+    #[test]
+    fn metadata_is_denied_whatever_else_the_operator_names() {
+        let denies = |texts: &[&str]| {
+            let texts: Vec<String> = texts.iter().map(ToString::to_string).collect();
+            DeniedAddresses::of_operator(&texts).unwrap().contains("169.254.169.254".parse().unwrap())
+        };
+        assert!(denies(&[]) && denies(&["10.1.0.0/16"]) && denies(&["loopback"]));
+        assert!(!denies(&["allow-metadata"]) && !denies(&["loopback", "allow-metadata"]));
     }
 
     #[tokio::test]

@@ -102,9 +102,16 @@ fn describe(value: &Value, path: &str, lines: &mut Lines) {
     lines.insert(format!("{path}: {kind}"));
 }
 
+/// A recorded command after the upgrade steps of the changelog.
+fn upgraded(command: &str) -> String {
+    let needs_consent = ["table delete ", "stream disable "].iter().any(|start| command.starts_with(start));
+    if needs_consent && !command.contains("--yes") { format!("{command} --yes") } else { command.to_owned() }
+}
+
 /// Runs the recorded commands, whose exit codes must be the same. Returns what their output lacks.
 async fn replay(release: &str, recorded: &[Step]) -> BTreeSet<(usize, String)> {
-    let present = run(&Program::present(), recorded.iter().map(|step| step.command.as_str())).await;
+    let commands: Vec<String> = recorded.iter().map(|step| upgraded(&step.command)).collect();
+    let present = run(&Program::present(), commands.iter().map(String::as_str)).await;
     let mut missing = BTreeSet::new();
     for (at, (old, new)) in recorded.iter().zip(&present).enumerate() {
         assert_eq!(new.exit_code, old.exit_code, "the exit code of {release}'s {}", old.command);

@@ -76,6 +76,14 @@ impl Cluster {
         Ok(described["TimeToLiveDescription"]["AttributeName"].as_str().map(str::to_owned))
     }
 
+    /// A table's resource policy; `None`: it has none.
+    pub(super) async fn policy(&self, table: &Description) -> Result<Option<Value>, Fault> {
+        match self.call("GetResourcePolicy", json!({ "ResourceArn": table.arn })).await {
+            Err(fault) if fault.is("PolicyNotFoundException") => Ok(None),
+            found => Ok(text(&found?["Policy"]).parse().ok()),
+        }
+    }
+
     /// The days of a table's point-in-time recovery; `None`: that is off.
     pub(super) async fn recovery_days(&self, name: &str) -> Result<Option<u64>, Fault> {
         let described = self.call("DescribeContinuousBackups", json!({ "TableName": name })).await?;

@@ -52,8 +52,18 @@ pub(super) struct Step<'a> {
     action: Action<'a>,
 }
 
+/// What a step may destroy, besides unread records.
+pub(super) enum Risk<'a> {
+    /// It removes a protection or a history; in a sentence.
+    Loss(String),
+    /// It turns on the time to live of a table, with this attribute.
+    Expiry(&'a str, &'a str),
+}
+
 enum Action<'a> {
     Table(&'a Table, &'static str, Value),
+    /// The same, with what cannot be undone about it.
+    Destroy(&'a Table, &'static str, Value, String),
     TagTable(&'a Table, Value),
     /// Sets the tags that say whose a table is.
     RecordTable(&'a Table, Value),
@@ -78,6 +88,19 @@ impl Step<'_> {
         matches!(self.action, Action::RecordTable(..) | Action::RecordTrigger(..))
     }
 
+    pub(super) fn risk(&self) -> Option<Risk<'_>> {
+        match &self.action {
+            Action::Destroy(.., loss) => Some(Risk::Loss(loss.clone())),
+            Action::Table(table, "UpdateTimeToLive", request) => {
+                let specification = &request["TimeToLiveSpecification"];
+                let attribute =
+                    specification["AttributeName"].as_str().filter(|_| specification["Enabled"] != false)?;
+                Some(Risk::Expiry(&table.name, attribute))
+            }
+            _ => None,
+        }
+    }
+
     /// The id of the trigger that it deletes or changes, and the patterns that this has afterwards; `None` for a deletion.
     pub(super) fn affected_trigger(&self) -> Option<(&str, Option<Vec<String>>)> {
         match &self.action {
@@ -98,7 +121,7 @@ impl Step<'_> {
             request
         };
         match &self.action {
-            Action::Table(table, operation, request) => {
+            Action::Table(table, operation, request) | Action::Destroy(table, operation, request, _) => {
                 cluster.call(operation, request.clone()).await?;
                 cluster.active(&table.name, true).await?;
             }
@@ -141,7 +164,7 @@ impl Step<'_> {
     pub(super) fn stop(&self, fault: sdk::Fault) -> Stop {
         let sdk::Fault::Refused { message, .. } = &fault else { return Stop::Call(fault) };
         let (id, line) = match &self.action {
-            Action::Table(table, operation, _) => (
+            Action::Table(table, operation, _) | Action::Destroy(table, operation, ..) => (
                 &table.id,
                 table.line_of(&format!(
                     "{} {message}",
@@ -197,5 +220,6 @@ async fn find(cluster: &Cluster, table: &Table) -> Result<Option<Found>, sdk::Fa
     let tags = cluster.tags(&description).await?;
     let expiry = if table.expiry.is_some() { cluster.expiry(name).await? } else { None };
     let recovery_days = if table.recovery.is_some() { cluster.recovery_days(name).await? } else { None };
-    Ok(Some(Found { description, tags, expiry, recovery_days }))
+    let policy = if table.policy.is_some() { cluster.policy(&description).await? } else { None };
+    Ok(Some(Found { description, tags, expiry, recovery_days, policy }))
 }

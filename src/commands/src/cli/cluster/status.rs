@@ -83,7 +83,8 @@ pub(super) async fn run(client: &Client, output: Output, arguments: Arguments) -
             show_findings([health.findings, deliveries, unchecked].concat(), is_complete)?;
         }
     }
-    result
+    result?;
+    if is_critical { Err(Error::Negative("the cluster's state is critical".to_owned())) } else { Ok(()) }
 }
 
 /// The status, in the form of [`wait_until_level`].

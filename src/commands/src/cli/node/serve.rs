@@ -148,7 +148,9 @@ pub(crate) struct Arguments {
     /// AWS Lambda's API of event source mappings uses such names.
     #[arg(long, value_name = "URL")]
     function_endpoint: Option<String>,
-    /// Addresses that triggers must not call: ranges, `private`, `loopback`, `metadata`; separated by commas.
+    /// Addresses that triggers must not call: ranges, `private`, `loopback`; separated by commas.
+    ///
+    /// The metadata services of clouds are always among them, unless the list has `allow-metadata`.
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     function_deny: Vec<String>,
     /// Use TLS: a PEM file with the certificate for clients, or `self` to make one.
@@ -185,7 +187,12 @@ pub(crate) struct Arguments {
     /// Whoever can reach the port can then read and write everything.
     #[arg(long)]
     insecure_grpc: bool,
-    /// Let web pages of this origin use the node while there are no access keys; `*`: all.
+    /// Declare that the data directory is on an encrypted volume.
+    ///
+    /// The node may then have tables that ask for encryption, and join encrypted nodes, without --encryption-key.
+    #[arg(long)]
+    encrypted_volume: bool,
+    /// Let web pages of this origin use the node; `*`: all.
     #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
     cors: Vec<String>,
     /// Log level: error, warn, info, debug, or a filter [default: info].
@@ -248,6 +255,7 @@ impl Arguments {
         self.archive.apply(&mut config);
         config.memory |= self.memory || self.testing;
         config.insecure_grpc |= self.insecure_grpc;
+        config.encrypted_volume |= self.encrypted_volume;
         if !self.join.is_empty() || self.bootstrap {
             config.join = self.join;
         }
@@ -390,10 +398,11 @@ fn settings_of(
         function_endpoint: config.function_endpoint.clone(),
         cluster_secret: config.cluster_secret.clone(),
         insecure_grpc: config.insecure_grpc,
+        is_volume_protected: config.memory || config.encrypted_volume,
         master_keys,
         token: config.token.clone(),
         tls: certificate_of(config)?,
-        function_deny: DeniedAddresses::parse(&config.function_deny).map_err(invalid)?,
+        function_deny: DeniedAddresses::of_operator(&config.function_deny).map_err(invalid)?,
         format: format::NEWEST,
         cors: config.cors.clone(),
         tail_bytes: config.tail_mib << 20,
@@ -592,10 +601,10 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
     };
     match failure {
         Some(reason) => {
-            let has_left = node.has_left();
+            let is_final = node.has_left() || node.is_misplaced();
             node.halt().await;
             // A restart would end the same way. Services do not restart the node after this exit code.
-            Err(if has_left { Error::Invalid(reason) } else { Error::Node(reason) })
+            Err(if is_final { Error::Invalid(reason) } else { Error::Node(reason) })
         }
         None => {
             tracing::info!("stopping; a second signal stops at once");

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use watertable_client::{Client, FailedRecord};
-use watertable_terminal::backlog::require_consent;
+use watertable_terminal::consent::require_consent;
 
 use crate::cli::{
     Error,

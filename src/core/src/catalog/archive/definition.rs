@@ -76,7 +76,7 @@ impl Definition {
             (self.expiry.is_some(), "time to live"),
             (self.period_ms.is_some(), "point-in-time recovery"),
             (!options.tags.is_empty(), "tags"),
-            (!options.policies.is_empty(), "resource policies"),
+            (!options.policies.is_empty(), "the policy of the stream"),
             (options.deletion_protected, "deletion protection"),
             (options.class.is_some(), "the table class"),
         ];

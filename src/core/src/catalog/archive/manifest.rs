@@ -61,6 +61,12 @@ impl Archive {
         Manifest { records }
     }
 
+    /// The histories in this cluster's folder whose tables have point-in-time recovery, and can be restored.
+    pub fn ready_windows(&self) -> BTreeSet<HistoryId> {
+        let own = self.histories.iter().filter(|(_, it)| it.folder == self.folder && it.recovery.is_some());
+        own.map(|(id, _)| *id).filter(|id| self.restorable(*id).is_some()).collect()
+    }
+
     /// The other clusters' folders that it has records of.
     pub fn other_folders(&self) -> BTreeSet<&str> {
         let folders =

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Archive, Recovery, RestoredReaders};
 use crate::{
     catalog::{AccessKey, Catalog, Consumer, ShardKey, Table, TableStatus, Trigger},
-    delivery::Destination,
+    delivery::{Destination, shown_address},
     model::{
         StreamViewType, TableName, format,
         id::{GroupId, TableId},
@@ -31,6 +31,38 @@ pub struct Service {
     pub readers: BTreeMap<TableId, Readers>,
     /// The tables that the archive does not have.
     pub without_backup: BTreeSet<TableName>,
+    /// How many access keys are left out, because the archive has no key. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys_left_out: Option<u64>,
+}
+
+impl Service {
+    /// The same for a store that others can read: without access keys, and without the secrets of triggers.
+    pub fn without_secrets(mut self) -> Self {
+        let count = std::mem::take(&mut self.keys).len() as u64;
+        for readers in self.readers.values_mut() {
+            for trigger in &mut readers.triggers {
+                if remove_secrets(trigger) {
+                    readers.without_secrets.insert(trigger.name_or_id());
+                }
+            }
+        }
+        Self { keys_left_out: (count > 0).then_some(count), ..self }
+    }
+}
+
+/// Returns whether the trigger had any.
+fn remove_secrets(trigger: &mut Trigger) -> bool {
+    let before = trigger.clone();
+    let settings = &mut trigger.settings;
+    settings.secret = None;
+    settings.headers = Default::default();
+    settings.client_certificate = None;
+    if let Some(Destination::Url(url)) = &mut settings.on_failure {
+        *url = shown_address(url);
+    }
+    trigger.target = shown_address(&trigger.target);
+    *trigger != before
 }
 
 /// The triggers and consumers of one table.
@@ -47,6 +79,9 @@ pub struct Readers {
     /// The last readers that were deleted, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<DeletedReader>,
+    /// The names of the triggers whose secrets are left out. Since format 18.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_secrets: BTreeSet<String>,
 }
 
 /// A trigger or a consumer that was deleted. A restore of a time at which it existed names it.
@@ -113,6 +148,17 @@ impl Readers {
         self.deleted.iter().filter(existed).map(note).collect()
     }
 
+    /// Names the triggers that a restore brings without their secrets.
+    pub fn notes_on_secrets(&self) -> Vec<String> {
+        let note = |name: &String| {
+            format!(
+                "trigger {name} lacks its signing secret, headers, client certificate and the tokens in its addresses, because the \
+                 archive had no key: give them with `trigger update` before you resume it"
+            )
+        };
+        self.without_secrets.iter().map(note).collect()
+    }
+
     /// The stream that was off at a time, but may have had records that the readers still lacked.
     pub fn stream_to_revive(&self, time_ms: u64) -> Option<(StreamViewType, u64)> {
         let trigger_streams = self.triggers.iter().map(|trigger| trigger.streams);
@@ -160,6 +206,7 @@ impl Catalog {
             keys: self.access_keys.iter().map(|(id, key)| (id.clone(), key.clone())).collect_tree(),
             readers: self.archive.restorable_tables().into_iter().filter_map(of_table).collect_tree(),
             without_backup: self.tables_without_backup().map(|table| table.name.clone()).collect_tree(),
+            keys_left_out: None,
         }
     }
 

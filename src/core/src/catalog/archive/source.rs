@@ -38,8 +38,6 @@ pub struct SourceQuery {
     pub window: Option<HistoryId>,
     /// Whether the new tables get the same names. A restore of this kind that has begun then goes on.
     pub keeps_names: bool,
-    /// Whether a name means the table that has it here, whatever other clusters have had. That is DynamoDB's rule.
-    pub means_table_in_use: bool,
     /// Whether a cluster that was created after all others had ended is beyond doubt.
     pub prefers_successor: bool,
     /// The folders whose manifest of tables cannot be read, and why. The empty name stands for all.
@@ -208,8 +206,7 @@ impl Catalog {
         let is_in_own_folder =
             |it: &Source| self.archive.histories[&it.history].folder == self.archive.folder;
         // A new cluster's empty tables may stand in for the lost ones, of which only the unreadable manifest knows.
-        let has_items =
-            |source: &Source| query.means_table_in_use || self.archive.size(source.history).0.items > 0;
+        let has_items = |source: &Source| self.archive.size(source.history).0.items > 0;
         let is_in_use_here = |sources: &Sources| {
             sources.tables.iter().all(is_in_own_folder) && sources.tables.iter().any(has_items)
         };

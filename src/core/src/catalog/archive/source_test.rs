@@ -89,7 +89,6 @@ impl Scene {
                 Some(("--from", from)) => query.from = Some(from.to_owned()),
                 Some(("--window", id)) => query.window = Some(HistoryId(id.parse().unwrap())),
                 Some(("--suffix", _)) => query.keeps_names = false,
-                Some(("--in-use", _)) => query.means_table_in_use = true,
                 Some(("--drill", _)) => query.prefers_successor = true,
                 Some((_, folder)) => _ = query.unreadable.insert(folder.to_owned(), "damaged".to_owned()),
                 None => _ = query.tables.insert(TableName::parse(word).unwrap()),
@@ -222,7 +221,6 @@ fn a_new_cluster_s_table_does_not_stand_in_for_the_lost_one_whatever_the_target(
         }
         assert_eq!(scene.restore("--from=live --suffix="), "table1 of live-1 at 500");
         assert_eq!(scene.restore("--from=own --suffix="), "table1 of own-1 at now");
-        assert_eq!(scene.restore("table1 --suffix= --in-use="), "table1 of own-1 at now");
     }
 }
 

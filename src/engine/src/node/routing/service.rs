@@ -272,7 +272,7 @@ impl Peer for PeerService {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let JoinRequest { address, zone, nonce, format } = request.into_inner();
+        let JoinRequest { address, zone, nonce, format, is_unprotected } = request.into_inner();
         let format = u8::try_from(format).unwrap_or(u8::MAX);
         tracing::info!(address, "received a join request");
         if stands_for_all(self.node.address()) && !is_one_machine(&address, "localhost") {
@@ -280,6 +280,9 @@ impl Peer for PeerService {
                 "other nodes cannot reach this one at the address it listens at: it has to be started with --advertise \
                  HOST:PORT first",
             ));
+        }
+        if let Some(refusal) = self.node.refusal_of_unprotected().filter(|_| is_unprotected) {
+            return Err(Status::failed_precondition(refusal));
         }
         let outcome = self.node.command(Command::Join { address, zone, nonce, format }).await;
         let node = match outcome {

@@ -13,6 +13,7 @@ use crate::cli::apply::owner::{self, INDEXES_TAG, Ownership, TEMPLATE_TAG};
 
 const GLOBAL_INDEXES: &str = "GlobalSecondaryIndexes";
 const VECTOR_INDEXES: &str = "VectorIndexes";
+const PROTECTION: &str = "DeletionProtectionEnabled";
 const EXPIRY: &str = "TimeToLiveSpecification";
 const RECOVERY: &str = "PointInTimeRecoverySpecification";
 
@@ -25,6 +26,8 @@ pub(super) struct Found {
     pub expiry: Option<String>,
     /// The period of its point-in-time recovery.
     pub recovery_days: Option<u64>,
+    /// Its resource policy.
+    pub policy: Option<Value>,
 }
 
 /// The changes of one table.
@@ -66,6 +69,7 @@ pub(super) fn plan<'a>(
     if found.is_some() {
         planner.check_keys()?;
         planner.check_kept_indexes()?;
+        planner.change_policy()?;
         // A change of the billing mode needs the throughput of each index that exists at that moment.
         planner.delete_indexes()?;
         planner.change_billing();
@@ -74,7 +78,11 @@ pub(super) fn plan<'a>(
         planner.create_indexes();
         planner.change_stream()?;
     } else {
-        planner.push("create table", "CreateTable", table.create.clone());
+        let mut request = table.create.clone();
+        if let Some(policy) = &table.policy {
+            request["ResourcePolicy"] = policy.to_string().into();
+        }
+        planner.push("create table", "CreateTable", request);
     }
     planner.change_expiry()?;
     planner.change_recovery()?;
@@ -131,6 +139,20 @@ impl<'a, 'b> Planner<'a, 'b> {
     fn push(&mut self, what: &str, operation: &'static str, request: Value) {
         let step = self.step(what, operation, request);
         self.changes.steps.push(step);
+    }
+
+    /// A step that needs consent. `loss`: what it takes from the table, as the end of a sentence.
+    fn destructive_step(
+        &self,
+        what: &str,
+        operation: &'static str,
+        mut request: Value,
+        loss: &str,
+    ) -> Step<'a> {
+        let name = &self.table.name;
+        request["TableName"] = name.as_str().into();
+        let loss = format!("With this template, table {name} {loss}.");
+        Step { text: format!("{what} {name}"), action: Action::Destroy(self.table, operation, request, loss) }
     }
 
     /// Adds a step that changes one member of the table.
@@ -384,11 +406,16 @@ impl<'a, 'b> Planner<'a, 'b> {
     fn change_settings(&mut self) -> Result<(), Fault> {
         let (wanted, present) = (self.wanted, self.present());
         let is_protected = present.deletion_protection_enabled == Some(true);
-        if wanted.deletion_protection_enabled == Some(!is_protected) {
-            if is_protected {
-                self.check_namesake("DeletionProtectionEnabled", "turn off its protection")?;
+        match wanted.deletion_protection_enabled {
+            Some(true) if !is_protected => self.change(PROTECTION, true),
+            Some(false) if is_protected => {
+                self.check_namesake(PROTECTION, "turn off its protection")?;
+                let (what, request) = (format!("change {PROTECTION} of"), json!({ PROTECTION: false }));
+                let step =
+                    self.destructive_step(&what, "UpdateTable", request, "loses its deletion protection");
+                self.changes.steps.push(step);
             }
-            self.change("DeletionProtectionEnabled", !is_protected);
+            Some(_) | None => {}
         }
         if wanted.table_class.is_some() && wanted.class() != present.class() {
             self.change("TableClass", wanted.class());
@@ -407,6 +434,19 @@ impl<'a, 'b> Planner<'a, 'b> {
                 json!({ "ResourceArn": self.found.description.arn, "Tags": wanted.tags }),
             );
         }
+        Ok(())
+    }
+
+    fn change_policy(&mut self) -> Result<(), Fault> {
+        let Some(policy) = self.table.policy.as_ref().filter(|it| Some(*it) != self.found.policy.as_ref())
+        else {
+            return Ok(());
+        };
+        if self.found.policy.is_some() {
+            self.check_namesake("ResourcePolicy", "replace its policy")?;
+        }
+        let request = json!({ "ResourceArn": self.found.description.arn, "Policy": policy.to_string() });
+        self.push("set the policy of", "PutResourcePolicy", request);
         Ok(())
     }
 
@@ -459,22 +499,32 @@ impl<'a, 'b> Planner<'a, 'b> {
         let Some(specification) = &self.table.recovery else { return Ok(()) };
         let is_wanted = specification["PointInTimeRecoveryEnabled"] == true;
         let days = &specification["RecoveryPeriodInDays"];
-        let what = match (self.found.recovery_days, is_wanted) {
+        let (what, loss) = match (self.found.recovery_days, is_wanted) {
             (None, false) => return Ok(()),
             (Some(present), true) if days.is_null() || *days == present => return Ok(()),
-            (None, true) => "turn on",
-            (Some(_), true) => {
+            (None, true) => ("turn on", None),
+            (Some(present), true) => {
                 self.check_namesake(RECOVERY, "change its recovery period")?;
-                "turn on"
+                let shorter = days.as_u64().filter(|days| *days < present);
+                (
+                    "turn on",
+                    shorter.map(|days| format!("loses its history from more than {days} days ago, for good")),
+                )
             }
             (Some(_), false) => {
                 self.check_loss(RECOVERY, "turn off its point-in-time recovery")?;
-                "turn off"
+                (
+                    "turn off",
+                    Some("loses its point-in-time recovery, and all its history for good".to_owned()),
+                )
             }
         };
-        let request = json!({ RECOVERY: specification });
-        let step =
-            self.step(&format!("{what} point-in-time recovery of"), "UpdateContinuousBackups", request);
+        let (what, request) =
+            (format!("{what} point-in-time recovery of"), json!({ RECOVERY: specification }));
+        let step = match loss {
+            Some(loss) => self.destructive_step(&what, "UpdateContinuousBackups", request, &loss),
+            None => self.step(&what, "UpdateContinuousBackups", request),
+        };
         self.changes.last_steps.push(step);
         Ok(())
     }

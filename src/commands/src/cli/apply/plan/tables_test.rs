@@ -6,6 +6,7 @@
 //! | `has JSON` | The members of the table's description, besides its key. Without this line, the table does not exist |
 //! | `tags JSON` | Its tags. By default, the template has made the table and its index `by-a` |
 //! | `expiry NAME`, `recovery DAYS` | Its time to live, and its point-in-time recovery |
+//! | `policy JSON` | Its resource policy |
 //! | `wants YAML` | The table's properties in the template, besides its key |
 //! | `-> TEXT` | A step with its request, a warning or the error |
 //!
@@ -33,6 +34,7 @@ fn results(case: &str) -> Vec<String> {
             tags: serde_json::from_str(&line("tags ").unwrap_or(own)).unwrap(),
             expiry: line("expiry "),
             recovery_days: line("recovery ").map(|days| days.parse().unwrap()),
+            policy: line("policy ").map(|policy| policy.parse().unwrap()),
         }
     });
     let properties = format!("{{{}, {}}}", KEY.replace('\n', ""), line("wants ").unwrap());
@@ -45,6 +47,11 @@ fn results(case: &str) -> Vec<String> {
         Err(fault) => return vec![format!("error: {}", fault.message)],
     };
     let steps = changes.steps.iter().chain(&changes.last_steps).map(|step| match &step.action {
+        Action::Destroy(_, operation, request, loss) => {
+            let mut request = request.clone();
+            request.as_object_mut().unwrap().remove("TableName");
+            format!("{}: {operation} {request}, after consent: {loss}", step.text)
+        }
         Action::Table(_, operation, request) if *operation != "CreateTable" => {
             let mut request = request.clone();
             request.as_object_mut().unwrap().remove("TableName");

@@ -99,7 +99,7 @@ impl Catalog {
         if !own.iter().any(|candidate| candidate.is_live) {
             return originals.all(|other| own.iter().any(|candidate| self.continues(candidate, other)));
         }
-        query.means_table_in_use || !originals.any(|other| self.may_be_lost_source(query, own, other))
+        !originals.any(|other| self.may_be_lost_source(query, own, other))
     }
 
     /// Whether one of this cluster's tables was restored from the last state of its name in all other clusters.
