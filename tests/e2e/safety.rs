@@ -227,6 +227,23 @@ async fn a_selection_that_would_not_select_is_refused() {
 }
 
 #[tokio::test]
+async fn once_backups_are_enabled_the_archive_alone_restores_the_table() {
+    let mut cluster = Cluster::start(1).await;
+    let archive = cluster.root().join("shared").display().to_string();
+    cluster.kill(0);
+    cluster.nodes[0].flags.extend(["--archive".to_owned(), archive.clone()]);
+    cluster.start_all().await;
+    // Its stream has a history in the archive already, which ends before the window begins.
+    expect(&cluster, "table create users --key id:S --stream NEW_IMAGE", 0, "");
+    expect(&cluster, r#"item put users {"id":"a"}"#, 0, "");
+    expect(&cluster, "backup create users", 0, "");
+    expect(&cluster, "backup enable users", 0, "can be restored");
+    cluster.kill(0);
+    let (status, said) = run_in(cluster.root(), &["backup", "drill", "users", "--archive", &archive]);
+    assert!(status.success(), "{said}");
+}
+
+#[tokio::test]
 async fn a_check_without_evidence_fails() {
     let mut cluster = Cluster::start(3).await;
     expect(&cluster, "table create users --key id:S", 0, "");

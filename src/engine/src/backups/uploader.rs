@@ -172,7 +172,9 @@ impl<'a> Uploader<'a> {
                 || history.leaves().any(|group| !catalog.archive.progress.contains_key(&(id, group)));
             is_urgent |= !history.waiting.is_empty() || history.end.is_some() || is_new();
             count += history.members.len() as u32;
-            let wanted_ms = catalog.archive.wanted_ms(id);
+            // A time that is still to come here would put the log's clock ahead.
+            let opening_ms = catalog.archive.opening_ms(id).filter(|ms| *ms < self.node.now_ms());
+            let wanted_ms = catalog.archive.wanted_ms(id).max(opening_ms);
             for group in history.members.keys().copied() {
                 if let Some(upload) = store.as_ref().and_then(|store| self.upload(catalog, store, id, group))
                 {

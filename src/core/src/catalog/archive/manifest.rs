@@ -64,7 +64,9 @@ impl Archive {
     /// The histories in this cluster's folder whose tables have point-in-time recovery, and can be restored.
     pub fn ready_windows(&self) -> BTreeSet<HistoryId> {
         let own = self.histories.iter().filter(|(_, it)| it.folder == self.folder && it.recovery.is_some());
-        own.map(|(id, _)| *id).filter(|id| self.restorable(*id).is_some()).collect()
+        // A history that a stream has begun may be restorable only up to a time before its window.
+        let is_ready = |id: &HistoryId| self.restorable(*id).map(|it| *it.end()) >= self.opening_ms(*id);
+        own.map(|(id, _)| *id).filter(is_ready).collect()
     }
 
     /// The other clusters' folders that it has records of.

@@ -191,6 +191,15 @@ impl Archive {
         of_cuts.chain(history.landmarks.last().map(|landmark| landmark.stamp_ms)).max()
     }
 
+    /// The time that the logs must cover before a window has its first moment; `None`: there is no point-in-time recovery.
+    pub fn opening_ms(&self, id: HistoryId) -> Option<u64> {
+        let history = self.histories.get(&id)?;
+        let since_ms = history.recovery?.since_ms;
+        let roots = history.members.iter().filter(|(_, member)| member.parent.is_none());
+        let bases = roots.filter_map(|(group, _)| self.progress.get(&(id, *group))?.bases.first());
+        Some(bases.map(|base| base.from_ms).fold(since_ms, u64::max))
+    }
+
     /// The index after which a history keeps the entries of a partition.
     pub fn kept_after(&self, id: HistoryId, group: GroupId) -> Option<u64> {
         let has_parent = self.histories.get(&id)?.members.get(&group)?.parent.is_some();
