@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 from harness.served import QUICK, Served
-from service import Function, Site
+from service import Function, Site, key_source
 
 
 @pytest.fixture(scope="session")
@@ -41,3 +41,16 @@ def new_site(tmp_path, archive):
             return stack.enter_context(Site(tmp_path / f"site-{next(numbers)}", ["--archive", archive], *flags))
 
         yield start
+
+
+@pytest.fixture
+def new_keyed_site(new_site, tmp_path):
+    """The same with an archive that has a key, and so takes secrets."""
+    archive_key = ["--archive-key", key_source(tmp_path / "archive.key")]
+
+    def start(*flags):
+        site = new_site(*archive_key, *flags)
+        site.archive += archive_key
+        return site
+
+    return start

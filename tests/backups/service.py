@@ -4,6 +4,7 @@ import collections
 import datetime
 import http.server
 import json
+import secrets
 import shutil
 import subprocess
 import threading
@@ -113,6 +114,12 @@ def by_user(records):
         members = ("eventId", "eventName", "committedMs", "oldImage", "newImage", "transaction")
         changes[user_of(record)].append({name: record.get(name) for name in members})
     return dict(changes)
+
+
+def key_source(path):
+    path.touch(0o600)
+    path.write_text(secrets.token_hex(32))
+    return f"file:{path}"
 
 
 def is_live(window):

@@ -68,7 +68,7 @@ def test_an_archive_that_moves_onto_itself_stays(tmp_path):
         arn = node.back_up(node.create(items("a")))
         (tmp_path / "link").symlink_to(node.data / "archive")
         node.restart("--archive", tmp_path / "link")
-        until("it has moved", lambda: "data directory" not in node.run("cluster", "status"))
+        until("it has moved", lambda: "data directory" not in node.status())
         assert node.scan(node.restore(arn)) == items("a")
 
 

@@ -240,10 +240,10 @@ def test_the_backups_of_a_single_node_move_to_the_archive_of_its_cluster(tmp_pat
         arn = first.back_up(first.create(items("a")))
         with Served(tmp_path / "2", "--join", first.address, *QUICK) as second:
             assert second.scan(second.restore(arn)) == items("a")
-            until("the status asks for an archive", lambda: "--archive" in second.run("cluster", "status"))
+            until("the status asks for an archive", lambda: "--archive" in second.status())
             for node in first, second:
                 node.restart("--archive", tmp_path / "archive")
-            until("they have moved", lambda: "data directory" not in second.run("cluster", "status"))
+            until("they have moved", lambda: "data directory" not in second.status())
             shutil.rmtree(first.data / "archive")
             assert second.scan(second.restore(arn)) == items("a")
 

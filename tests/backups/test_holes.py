@@ -153,7 +153,7 @@ def test_a_trigger_waits_at_the_hole_and_says_why(incident):
             node.fails_at_hole(*create, incident.before[incident.lost])
             node.run(*create, "trim-horizon")
             until("the trigger names the hole", lambda: MISSING in last_result(), seconds=30)
-            assert "is blocked" in node.run("cluster", "status")
+            assert "is blocked" in node.status()
             before_hole = between(0, incident.lost)
             until("the function has the records before the hole", lambda: len(function.handled) >= len(before_hole))
             assert versions_of(function.handled) == before_hole

@@ -1,10 +1,10 @@
 """`restore --with-keys`, who may restore triggers and keys, and how the archive protects their secrets."""
 
-import secrets
 import stat
 
 from harness.closed import allow, document
 from harness.served import Served, fails
+from service import key_source
 
 HEADER_VALUE = "Bearer q7XvK2mZp9LwR4tYb8NcH3jD"
 SIGNING_SECRET = "f5GhS1uVe6AoW0iBx7JkM9rTz2PyQ4"
@@ -42,14 +42,8 @@ def readable(texts, folder):
     return [text for text in texts if occurs(text)]
 
 
-def key_source(path):
-    path.touch(0o600)
-    path.write_text(secrets.token_hex(32))
-    return f"file:{path}"
-
-
-def test_keys_come_back_as_they_were_last(new_site):
-    old = closed_site(new_site)
+def test_keys_come_back_as_they_were_last(new_keyed_site):
+    old = closed_site(new_keyed_site)
     reader_key = old.create_key("reader", "--read-only")
     disabled_key = old.create_key("disabled")
     deleted_key = old.create_key("deleted")
@@ -59,7 +53,7 @@ def test_keys_come_back_as_they_were_last(new_site):
     keys = keys_of(old)
     old.destroy()
 
-    new = new_site()
+    new = new_keyed_site()
     assert sorted(new.json("restore", "--all", "--with-keys")["accessKeys"]) == ["admin", "disabled", "reader"]
     new.sign_in(old.access_key)
     assert keys_of(new) == keys
@@ -71,11 +65,11 @@ def test_keys_come_back_as_they_were_last(new_site):
             new.client(key).scan(TableName="users")
 
 
-def test_a_key_whose_name_is_taken_gets_another_name(new_site):
-    old = closed_site(new_site)
+def test_a_key_whose_name_is_taken_gets_another_name(new_keyed_site):
+    old = closed_site(new_keyed_site)
     old.destroy()
 
-    new = new_site()
+    new = new_keyed_site()
     new.sign_in(new.create_key("admin"))
     present = keys_of(new)["admin"]
     output = new.run("restore", "--all", "--with-keys")
@@ -100,15 +94,16 @@ def test_a_restore_within_one_cluster_brings_no_deleted_key_back(new_site):
     assert list(keys_of(site)) == ["admin"]
 
 
-def test_a_repeated_restore_brings_no_deleted_key_back(new_site):
-    old = closed_site(new_site)
+def test_a_repeated_restore_brings_no_deleted_key_back(new_keyed_site):
+    old = closed_site(new_keyed_site)
     leaked_key = old.create_key("leaked")
     old.destroy()
 
-    new = new_site()
+    new = new_keyed_site()
     new.run("restore", "--all", "--with-keys")
     new.sign_in(old.access_key)
     new.run("key", "delete", "leaked")
+    new.restart()
     output = new.run("restore", "--all", "--with-keys")
     assert list(keys_of(new)) == ["admin"]
     assert "access key leaked is not restored again: it was deleted after an earlier restore" in output
@@ -137,15 +132,22 @@ def test_the_right_to_restore_tables_does_not_cover_triggers_or_keys(new_site, f
     assert (sorted(keys_of(new)), new.triggers()) == (["owner", "tables"], {})
 
 
-def test_without_an_archive_key_only_file_permissions_protect_the_secrets(new_site, function, archive):
+def test_an_archive_without_a_key_gets_no_secrets(new_site, function, archive):
     site = closed_site(new_site)
     texts = create_secrets(site, function)
     site.wait_until_archived()
     site.kill()
-    # This also shows that `readable` can find the secrets, on which the tests of encrypted archives rely.
-    assert readable(texts, archive) == texts
+    # This shows that `readable` can find the secrets, on which the other tests rely, too.
+    assert readable(texts, site.data) == texts
+    assert readable(texts, archive) == []
     for path in site.data, archive, *archive.rglob("*"):
         assert path.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO) == 0, path
+
+    new = new_site()
+    assert "access keys cannot be restored" in new.run("restore", "--all", "--dry-run")
+    output = new.run("restore", "--all", "--with-triggers", "--with-keys", code=1)
+    assert "--archive-key" in output and "lacks its signing secret" in output
+    assert keys_of(new) == {}
 
 
 def test_the_archive_key_hides_the_secrets_and_the_master_key_is_not_needed(new_site, function, archive, tmp_path):
@@ -178,19 +180,22 @@ def test_the_master_key_hides_the_secrets_in_the_archive_of_a_data_directory(tmp
     assert readable([key.split(":")[1], SIGNING_SECRET], node.data) == []
 
 
-def test_the_secret_of_a_deleted_key_leaves_the_archive_with_the_older_manifests(new_site, archive):
-    site = closed_site(new_site)
-    secret = site.create_key("leaked").split(":")[1]
-    site.wait_until_archived()
-    # The node is stopped for each search, so that it deletes no file meanwhile.
-    site.kill()
-    assert readable([secret], archive) == [secret]
-    site.restart()
+def test_the_secret_of_a_deleted_key_leaves_the_archive_with_the_older_manifests(tmp_path):
+    with Served(tmp_path / "node", "--archive-interval", "300ms") as node:
+        node.run("table", "create", "users", "--key", "id:S")
+        signed = ["--access-key", node.run("key", "create", "admin", "--quiet").strip()]
+        secret = node.run("key", "create", "leaked", "--quiet", *signed).strip().split(":")[1]
+        # A backup is complete once the manifests are written.
+        node.run("backup", "create", "users", *signed)
+        # The node is stopped for each search, so that it deletes no file meanwhile.
+        node.kill()
+        assert readable([secret], node.data / "archive") == [secret]
+        node.restart()
 
-    site.run("key", "delete", "leaked")
-    for name in "first", "second":
-        site.wait_until_archived()
-        site.create_key(name)
-    site.wait_until_archived()
-    site.kill()
-    assert readable([secret], archive) == []
+        node.run("key", "delete", "leaked", *signed)
+        for name in "first", "second":
+            node.run("backup", "create", "users", *signed)
+            node.run("key", "create", name, *signed)
+        node.run("backup", "create", "users", *signed)
+        node.kill()
+        assert readable([secret], node.data / "archive") == []

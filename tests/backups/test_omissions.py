@@ -10,9 +10,9 @@ from service import now
 
 
 @pytest.fixture
-def site(new_site, function):
+def site(new_keyed_site, function):
     """It has one of everything that a restore can leave behind."""
-    site = new_site()
+    site = new_keyed_site()
     site.sign_in(site.create_key("admin"))
     site.create_users()
     site.create_trigger(function)
@@ -22,9 +22,9 @@ def site(new_site, function):
     return site
 
 
-def test_a_restore_of_all_tables_names_what_it_leaves_behind(site, new_site):
+def test_a_restore_of_all_tables_names_what_it_leaves_behind(site, new_keyed_site):
     site.destroy()
-    new = new_site()
+    new = new_keyed_site()
     plan = new.run("restore", "--all", "--dry-run")
     assert "trigger verify of table users would not be restored without --with-triggers" in plan
     assert "consumer index of table users would not be restored without --with-triggers" in plan
@@ -43,11 +43,11 @@ def test_a_restore_of_all_tables_names_what_it_leaves_behind(site, new_site):
 
 
 @pytest.mark.parametrize("is_cluster_lost", [True, False])
-def test_a_forgotten_flag_is_made_up_for_by_a_new_restore_from_the_same_source(site, new_site, is_cluster_lost):
+def test_a_forgotten_flag_is_made_up_for_by_a_new_restore_from_the_same_source(site, new_keyed_site, is_cluster_lost):
     site.sign_up(["ada"])
     if is_cluster_lost:
         site.destroy()
-        site = new_site()
+        site = new_keyed_site()
     else:
         site.run("table", "delete", "--yes", "users")
     site.run("restore", "users", "--with-settings")
@@ -62,9 +62,9 @@ def test_a_forgotten_flag_is_made_up_for_by_a_new_restore_from_the_same_source(s
     assert (restored["triggers"], restored["consumers"], site.users()) == (["verify"], ["index"], ["ada"])
 
 
-def test_json_names_the_same(site, new_site):
+def test_json_names_the_same(site, new_keyed_site):
     site.destroy()
-    new = new_site()
+    new = new_keyed_site()
     [planned] = new.json("restore", "--all", "--dry-run")["restores"]
     assert (planned["triggers"], planned["consumers"]) == (["verify"], ["index"])
 
@@ -79,9 +79,9 @@ def test_json_names_the_same(site, new_site):
     ]
 
 
-def test_a_complete_restore_names_only_the_tables_that_it_cannot_bring(site, new_site):
+def test_a_complete_restore_names_only_the_tables_that_it_cannot_bring(site, new_keyed_site):
     site.destroy()
-    report = new_site().json("restore", "--all", "--with-triggers", "--with-keys")
+    report = new_keyed_site().json("restore", "--all", "--with-triggers", "--with-keys")
     [restored] = report["restores"]
     assert (restored["triggers"], restored["consumers"], restored["notes"]) == (["verify"], ["index"], [])
     assert report["accessKeys"] == ["admin"]
@@ -127,11 +127,11 @@ def test_a_failure_table_gets_recovery_once_so_that_an_operator_can_turn_it_off(
     assert "the failure table failures is not restored" in output
 
 
-def test_a_failure_table_whose_name_is_taken_is_named(site, new_site):
+def test_a_failure_table_whose_name_is_taken_is_named(site, new_keyed_site):
     site.run("trigger", "update", "verify", "--on-failure", "table:failures")
     until("the failure table has recovery", lambda: site.json("backup", "list", "failures")["windows"])
     site.destroy()
-    new = new_site()
+    new = new_keyed_site()
     new.create(TableName="failures")
     assert "the failure table failures is not restored" in new.run("restore", "users", "--with-triggers")
 
@@ -151,20 +151,20 @@ def test_a_restore_of_an_earlier_time_names_the_readers_that_were_deleted_since(
     assert site.triggers() == {}
 
 
-def test_a_restore_names_the_triggers_that_were_paused_already(site, new_site, function):
+def test_a_restore_names_the_triggers_that_were_paused_already(site, new_keyed_site, function):
     site.create_trigger(function, "--paused", name="retired")
     site.destroy()
-    [restored] = new_site().json("restore", "--all", "--with-triggers")["restores"]
+    [restored] = new_keyed_site().json("restore", "--all", "--with-triggers")["restores"]
     assert sorted(restored["triggers"]) == ["retired", "verify"]
     assert restored["notes"] == ["trigger retired was paused in the source, too"]
 
 
-def test_a_restore_of_a_backup_names_the_missing_failure_table(site, new_site):
+def test_a_restore_of_a_backup_names_the_missing_failure_table(site, new_keyed_site):
     site.run("trigger", "update", "verify", "--on-failure", "table:rejects")
     site.run("backup", "create", "users", "nightly")
     site.destroy()
 
-    new = new_site()
+    new = new_keyed_site()
     output = new.run("restore", "--backup", "nightly", "--with-triggers")
     assert "the failure table rejects does not exist: restore or create it before you resume trigger verify" in output
     assert "Table: rejects not found" in new.run("trigger", "failures", "verify", code=1)
@@ -174,7 +174,7 @@ def test_a_restore_of_a_backup_names_the_missing_failure_table(site, new_site):
     assert new.json("trigger", "failures", "verify") == []
 
 
-def test_a_failure_table_that_is_younger_than_the_point_in_time_does_not_fail_a_restore(site, new_site):
+def test_a_failure_table_that_is_younger_than_the_point_in_time_does_not_fail_a_restore(site, new_keyed_site):
     site.sign_up(["ada"])
     site.wait_until_archived()
     site.run("table", "create", "failures", "--key", "TriggerId:S", "--sort", "FailureId:S")
@@ -183,7 +183,7 @@ def test_a_failure_table_that_is_younger_than_the_point_in_time_does_not_fail_a_
     until("the failure table has recovery", lambda: site.json("backup", "list", "failures")["windows"])
     site.destroy()
 
-    new = new_site()
+    new = new_keyed_site()
     assert "table failures is skipped" in new.run("restore", "--all", "--time", before, "--dry-run")
     output = new.run("restore", "--all", "--with-triggers", "--time", before)
     assert "the failure table failures is not restored" in output
@@ -191,9 +191,9 @@ def test_a_failure_table_that_is_younger_than_the_point_in_time_does_not_fail_a_
     assert not new.exists("failures")
 
 
-def test_a_repeated_restore_does_not_describe_triggers_that_may_have_changed(site, new_site):
+def test_a_repeated_restore_does_not_describe_triggers_that_may_have_changed(site, new_keyed_site):
     site.destroy()
-    new = new_site()
+    new = new_keyed_site()
     restore = ["restore", "--all", "--with-triggers"]
     assert "trigger verify is restored, and paused" in new.run(*restore)
     new.run("trigger", "resume", "verify")

@@ -178,7 +178,7 @@ def test_another_key_frees_quiet_tables_of_the_former(store, tmp_path):
         old = node.back_up(name)
     with node.again(*keys("2", "1")):
         needed = f"needed by backup backup.* {name} up to"
-        until("the table is copied anew", lambda: re.search(needed, node.run("cluster", "status")))
+        until("the table is copied anew", lambda: re.search(needed, node.status()))
         new = node.back_up(name)
         assert node.scan(node.restore(old)) == items("a", "b")
     with node.again(*keys("2")):

@@ -17,8 +17,11 @@ NEW = names("new", 10)
 
 @pytest.fixture
 def site(new_site, function):
+    return with_waiting_users(new_site(), function)
+
+
+def with_waiting_users(site, function):
     """The function has handled the users EARLY. The users WAITING have signed up since it went down."""
-    site = new_site()
     site.create_users()
     site.create_trigger(function, "--on-failure", "table:failures")
     site.sign_up(EARLY)
@@ -80,10 +83,12 @@ def test_the_status_names_a_restored_trigger_until_it_is_resumed(site, new_site,
     until("the note is gone", lambda: note not in new.run("cluster", "status"))
 
 
-def test_a_restored_trigger_has_its_secret_its_headers_and_its_filter(site, new_site, function):
+def test_a_restored_trigger_has_its_secret_its_headers_and_its_filter(new_keyed_site, function):
+    site = with_waiting_users(new_keyed_site(), function)
     only_first = json.dumps({"dynamodb": {"Keys": {"id": {"S": [WAITING[0], NEW[0]]}}}})
-    site.run("trigger", "update", "verify", "--secret", "sesame", "--header", "X-Token: 42", "--filter", only_first)
-    new = replace(site, new_site, function)
+    secrets = ["--secret", "sesame", "--header", "X-Token: 42"]
+    site.run("trigger", "update", "verify", *secrets, "--filter", only_first, "--yes")
+    new = replace(site, new_keyed_site, function)
     new.sign_up(NEW)
     new.run("trigger", "resume", "verify")
     function.wait_for([WAITING[0], NEW[0]])

@@ -41,7 +41,6 @@ FILES = {
     "marked csv": b"\xef\xbb\xbf" + rows(","), "marked json": gzip.compress(b"\xef\xbb\xbf" + lines(PLAIN)),
     "two gzip members": b"".join(gzip.compress(lines([item])) for item in PLAIN),
     "two zstd frames": b"".join(zstandard.ZstdCompressor(write_checksum=True).compress(lines([item])) for item in PLAIN),
-    "the later one wins": lines([{"id": "1", "n": n} for n in range(60)] + PLAIN),
 }
 
 
@@ -65,6 +64,13 @@ def table(node):
 @pytest.mark.parametrize("kind", FILES)
 def test_a_file_is_known_by_its_content(table, kind):
     table.load(FILES[kind])
+    assert table.items() == TYPED
+
+
+def test_the_later_of_two_rows_wins_only_on_request(table):
+    repeated = lines([{"id": "1", "n": n} for n in range(60)] + PLAIN)
+    assert "--last-wins" in table.load(repeated, code=2)
+    table.load(repeated, "--last-wins")
     assert table.items() == TYPED
 
 

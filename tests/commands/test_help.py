@@ -91,8 +91,8 @@ def test_what_a_function_prints_does_not_hide_its_failure(node, answer):
 def test_a_rewind_skips_no_earlier_stream(node):
     name = node.create(items("a", "b"), StreamSpecification=STREAM)
     node.run("consumer", "read", name, "c", "--exactly", "1")
-    for change in ("disable", "enable"):
-        node.run("stream", change, name)
+    node.run("stream", "disable", name, "--yes")
+    node.run("stream", "enable", name)
     assert "earlier stream" in node.run("consumer", "rewind", name, "c", "--to", "1h", "--yes", code=1)
 
 

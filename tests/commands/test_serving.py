@@ -43,7 +43,7 @@ def test_a_failed_start_leaves_nothing(node):
     assert "add --encryption-key" in node.run("serve", "--listen", "127.0.0.1:0", "--engine", "redb", code=1)
     assert "loud is no level" in node.run("serve", "--log", "loud", code=2)
     said = node.run("serve", "--listen", "127.0.0.1:0", "--join", node.address, "--cluster-secret", 32 * "x", code=1)
-    assert "waiting for one of these" in said and "not the secret" in said
+    assert "waiting for one of these" in said and "does not prove that it knows the secret" in said
     assert os.listdir() == []
     os.makedirs("there/precious")
     node.run("serve", "--listen", node.address, "--data", "new/../there", code=1)

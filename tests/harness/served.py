@@ -70,6 +70,12 @@ class Served(Node):
     def json(self, *words):
         return json.loads(self.run(*words, "--output", "json"))
 
+    def status(self, *flags):
+        """What `cluster status` prints, also in a critical state, as after a restart."""
+        done = self.attempt("cluster", "status", *flags)
+        assert done.returncode == 0 or "state is critical" in done.stderr, done
+        return done.stdout
+
     def health(self):
         return self.get("/health")[1]
 

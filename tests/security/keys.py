@@ -68,7 +68,7 @@ def main():
     finally:
         others = [listed["accessKeyId"] for listed in key("list", signed=first)]
         for other in sorted(others, key=first["accessKeyId"].__eq__):  # its own last
-            key("delete", other, signed=first)
+            key("delete", other, "--yes", signed=first)
     everywhere(None, "anybody", "anything")
 
 

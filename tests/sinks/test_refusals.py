@@ -139,7 +139,7 @@ def test_a_refused_item_costs_no_row_that_refers_to_it(node, postgres):
 def test_a_retry_writes_the_present_version_with_the_saved_options(node, mirror):
     ids = ["changed", "deleted", "unchanged"]
     table = Table(node, *({"id": id, "n": 1} for id in ids))
-    flags = ["--omit", "secret", *table.on_failure]
+    flags = ["--omit", "secret", "--omit-absent", *table.on_failure]
     table.sink(mirror, *flags)
     with refusing_all(mirror, table):
         table.put(*({"id": id, "n": 2, "secret": "x"} for id in ids))

@@ -64,7 +64,7 @@ def use_local_reads(nodes, table):
 
 def replicas(node, *tables):
     """The replicas of the tables on the running nodes. Each has the `address` of its node."""
-    status = node.json("cluster", "status")
+    status = json.loads(node.status("--output", "json"))
     addresses = {member["node"]: member["address"] for member in status["nodes"]}
     return [
         replica | {"address": addresses[answer["node"]]}

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import json
 import secrets
 import shutil
 
@@ -298,7 +299,7 @@ def test_a_catalog_that_is_behind_its_log_is_refused(tmp_path):
         def is_cut():
             for number in range(200):
                 node.db.tag_resource(ResourceArn=arn, Tags=[{"Key": "number", "Value": str(number)}])
-            [answer] = node.json("cluster", "status")["answers"]
+            [answer] = json.loads(node.status("--output", "json"))["answers"]
             return any(it["group"] == 0 and it["floorIndex"] for it in answer["replicas"])
 
         assert any(is_cut() for _ in range(50))

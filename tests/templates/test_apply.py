@@ -138,7 +138,9 @@ def test_a_table_is_never_replaced_and_a_function_needs_an_address(node, stack):
 
 
 def test_a_node_is_ready_once_its_template_is_applied(stack, tmp_path):
-    with Served(tmp_path, "--apply", stack.file, "--function-endpoint", f"http://{stack.node.address}") as served:
+    flags = ["--apply", stack.file, "--function-endpoint", f"http://{stack.node.address}"]
+    # The template asks for encryption.
+    with Served(tmp_path, *flags, "--encrypted-volume") as served:
         for _ in range(2):
             assert served.describe("Orders")["TableStatus"] == "ACTIVE"
             assert "/functions/Mailer/invocations" in served.run("trigger", "list", "--output", "json")

@@ -165,7 +165,16 @@ async fn plan(caller: &Guarded, request: v1::PlanRestoreRequest) -> Result<v1::R
     };
     let mut plan = sources::plan(caller, request).await?;
     sources::describe_service(caller, &mut plan).await;
-    let RestorePlan { cluster, is_own, tables, left_out, passed_over, without_backup, access_keys } = plan;
+    let RestorePlan {
+        cluster,
+        is_own,
+        tables,
+        left_out,
+        passed_over,
+        without_backup,
+        access_keys,
+        unarchived_access_keys,
+    } = plan;
     let planned = |table: PlannedTable| v1::PlannedTable {
         table_name: table.name.to_string(),
         window_id: window_id_out(table.window),
@@ -187,6 +196,7 @@ async fn plan(caller: &Guarded, request: v1::PlanRestoreRequest) -> Result<v1::R
         passed_over: passed_over.into_iter().map(unplanned).collect(),
         without_backup: without_backup.iter().map(ToString::to_string).collect(),
         access_keys,
+        unarchived_access_keys,
     })
 }
 

@@ -57,6 +57,8 @@ pub struct RestorePlan {
     pub without_backup: Vec<TableName>,
     /// How many access keys of that cluster do not exist here.
     pub access_keys: u64,
+    /// How many it had that the archive lacks.
+    pub unarchived_access_keys: u64,
 }
 
 pub struct PlannedTable {
@@ -115,6 +117,7 @@ pub async fn plan(caller: &Guarded, request: SourceRequest) -> Result<RestorePla
         passed_over,
         without_backup: Vec::new(),
         access_keys: 0,
+        unarchived_access_keys: 0,
     })
 }
 
@@ -144,6 +147,7 @@ pub async fn describe_service(caller: &Guarded, plan: &mut RestorePlan) {
                 .keys()
                 .filter(|id| !plan.is_own && !catalog.access_keys.contains_key(*id))
                 .count() as u64;
+            plan.unarchived_access_keys = service.keys_left_out.filter(|_| !plan.is_own).unwrap_or(0);
         }
     }
 }

@@ -161,6 +161,12 @@ pub(super) fn notes_on_plan(plan: &RestorePlan, is_of_all: bool, with_keys: bool
             plan.access_keys
         ));
     }
+    if plan.unarchived_access_keys > 0 {
+        notes.push(format!(
+            "access keys cannot be restored: the archive had no key, so it lacks the {} of that cluster. Create new ones",
+            plan.unarchived_access_keys
+        ));
+    }
     notes
 }
 
