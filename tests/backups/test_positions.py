@@ -17,6 +17,9 @@ def test_an_undelete_brings_the_due_changes_after_the_deleted_stream_has_expired
     site.wait_until_archived()
     site.sign_up(WAITING)
     site.run("table", "delete", "users", "--yes")
+    until("the trigger shows its loss", lambda: site.triggers()["verify"]["lostMillis"])
+    site.run("trigger", "dismiss", "verify")
+    site.run("consumer", "dismiss", "users", "audit")
     until("the deleted table is forgotten", lambda: not site.triggers())
 
     site.run("restore", "users", "--with-triggers")

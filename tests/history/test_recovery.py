@@ -53,10 +53,12 @@ def read_consumer(node, table, name, *flags):
     """The keys that a consumer gets, and the warnings that come with them."""
     words = ["consumer", "read", table, name, *flags, "--until-idle", "--output", "json"]
     done = node.attempt(*words)
-    assert done.returncode == 0, done
     ids = [record["keys"]["id"] for record in json_lines(done.stdout)]
-    # Each line begins with the id of a shard.
-    warnings = [line.partition(": ")[2] for line in done.stderr.splitlines() if not line.endswith("is read here")]
+    # Each of these lines begins with the id of a shard.
+    lines = [line for line in done.stderr.splitlines() if not line.startswith("error: ")]
+    warnings = [line.partition(": ")[2] for line in lines if not line.endswith("is read here")]
+    has_gap = any(warning.startswith("changes before these were") for warning in warnings)
+    assert done.returncode == int(has_gap), done
     return ids, warnings
 
 

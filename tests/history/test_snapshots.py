@@ -130,32 +130,33 @@ def test_a_subscription_in_the_shards_of_a_lost_split(tmp_path):
 
 
 def test_readers_in_a_catalog_that_is_newer_than_the_log_skip_no_new_change(tmp_path):
-    """In a cluster of two nodes, the first decides on the catalog. Only the second goes back."""
+    """Of five nodes, the three that have the partition go back. The other two keep the catalog as it was."""
 
-    class TwoNodes(Loss):
-        node_count = 2
+    class FiveNodes(Loss):
+        node_count = 5
 
-        def choose_survivor(self):
-            def is_on_second_node():
-                self.table = self.nodes[0].create(StreamSpecification=STREAM)
-                Loss.choose_survivor(self)
-                return self.survivor is self.nodes[1]
-
-            until("a new table is on the second node", is_on_second_node)
-
-    with TwoNodes(tmp_path) as loss, Function() as function:
+    with FiveNodes(tmp_path) as loss, Function() as function:
         holder = loss.survivor
-        assert not loss.doomed
-        holder.stop()
-        shutil.copytree(holder.data, snapshot_of(holder))
-        start([holder])
+        holders = [holder, *loss.doomed]
+        keepers = [node for node in loss.nodes if node not in holders]
+        for node in holders:
+            node.kill()
+            shutil.copytree(node.data, snapshot_of(node))
+        start(holders)
         loss.put(*LOST)
         read_consumer(holder, loss.table, "indexer")
         holder.run("trigger", "create", loss.table, function.url, "--name", "late", "--paused")
+        for keeper in keepers:
+            until("it knows the trigger", lambda keeper=keeper: keeper.json("trigger", "list"))
         for node in loss.nodes:
             node.kill()
-        put_back(holder)
-        start(loss.nodes)
+        for node in holders:
+            put_back(node)
+        # Among these three, only a node with the newer catalog can be elected.
+        for node in *keepers, holder:
+            node.start()
+        until("the catalog has a leader", lambda: "late" in holder.attempt("trigger", "list", timeout="2s").stdout)
+        start(loss.doomed)
 
         loss.put(*NEW)
         ids, warnings = read_consumer(holder, loss.table, "indexer")

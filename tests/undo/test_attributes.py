@@ -48,7 +48,7 @@ def test_prices_come_back_and_sales_are_kept(table):
     assert table.undo(since, "--filter", BAD, "--by-attribute", "--yes") == {"unchanged": 2, "conflict": 1}
     assert table.contents() == repaired
 
-    assert table.undo(undone, "--yes") == {"restored": 2}
+    assert table.undo(undone, "--revert-undo", "--yes") == {"restored": 2}
     assert table.contents() == damaged
 
 

@@ -60,7 +60,7 @@ def test_an_undo_of_everything_equals_a_restore_and_can_be_undone(table, seed):
     assert table.undo(text_of(from_ms), "--yes") == plan
     assert table.scan() == restored
     assert table.undo(text_of(from_ms), "--to", undone, "--yes").keys() <= {"unchanged"}
-    table.undo(undone, "--yes")
+    table.undo(undone, "--revert-undo", "--yes")
     assert table.scan() == latest
 
 

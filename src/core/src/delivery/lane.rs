@@ -409,6 +409,12 @@ impl Lane {
         self.pending.front().is_some_and(|front| self.is_missing(front.batch.to))
     }
 
+    /// Whether the lane lacks the rest of a batch that is due, or of which it holds a part. One that pauses with nothing does not:
+    /// other lanes would read ahead on its overdraft, shed those records, and read them again without end.
+    pub fn is_amid_batch(&self, now_ms: u64) -> bool {
+        self.wants_more() && (self.due_ms() <= now_ms || !self.records.is_empty())
+    }
+
     /// Whether records up to `to` may still have to be read.
     fn is_missing(&self, to: Cursor) -> bool {
         self.read_to.is_none_or(|read_to| read_to <= to) && !self.has_ended

@@ -150,9 +150,12 @@ fn a_lane_that_pauses_sheds_all_and_reads_its_batch_again_when_that_is_due() {
     assert_eq!((lane.waiting(), lane.oldest_ms(), lane.progress()), ((0, 0), Some(7), progress));
     assert_eq!(lane.next_action(7), LaneAction::Wait(Some(107)));
     assert_eq!([106, 107].map(|now_ms| lane.wants_records(true, now_ms)), [false, true]);
+    assert_eq!([106, 107].map(|now_ms| lane.is_amid_batch(now_ms)), [false, true]);
     assert_eq!(lane.next_read(), Some(Cursor::at(number(0))));
 
-    offer(&mut lane, 0..3, 7);
+    offer(&mut lane, 0..1, 7);
+    assert!(lane.is_amid_batch(106), "it holds a part");
+    offer(&mut lane, 1..3, 7);
     assert!(!lane.wants_records(true, 107), "a failing lane reads only its batch");
     assert_eq!(call(&mut lane, 107), [0, 1, 2]);
     lane.on_response(delivered(), 107);

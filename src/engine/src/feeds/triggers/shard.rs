@@ -494,7 +494,8 @@ impl Delivery {
 
         // The delivery cannot give back a part of a batch, or a page of items, before it has read more.
         let holds_page = self.copier.as_ref().is_some_and(|copier| copier.waiting_bytes() > 0);
-        let may_overdraw = self.memory.is_in_use() && (holds_page || self.lanes.iter().any(Lane::wants_more));
+        let is_amid_batch = self.lanes.iter().any(|lane| lane.is_amid_batch(now_ms));
+        let may_overdraw = self.memory.is_in_use() && (holds_page || is_amid_batch);
         let reserving = self.is_behind.then(|| self.memory.reserve_read(self.is_failing(), may_overdraw));
         let source = self.source();
         let pause = self.read_pause();
