@@ -139,6 +139,14 @@ def test_a_trigger_delivers_every_new_change_with_an_id_and_a_batch_name_of_its_
     assert len({record["dynamodb"]["SequenceNumber"] for record in story.function.records()}) == changes
 
 
+def test_a_trigger_shows_the_recovery_until_that_is_dismissed(story):
+    warning = f"Trigger verify of table {story.table} may have delivered changes that were lost"
+    assert warning in story.node.status()
+    assert "may have delivered" in story.node.run("trigger", "describe", "verify")
+    story.node.run("trigger", "dismiss", "verify")
+    assert warning not in story.node.status()
+
+
 def test_a_paused_trigger_that_was_moved_among_the_lost_changes_gets_all_new_ones(story):
     if isinstance(story.loss, PartitionLoss):
         # Only here has the catalog survived that knew the trigger's position.

@@ -119,6 +119,7 @@ impl Scene {
             tags: [("Name".to_owned(), "verify".to_owned())].into(),
             lost_ms: None,
             dropped: None,
+            recovered_ms: None,
             due: None,
             former_ids: Vec::new(),
         });

@@ -116,7 +116,7 @@ pub(crate) use replica::{
     reporter::leader_report,
 };
 pub(crate) use routing::request::{
-    ChangePage, CopyPage, CopyRequest, LoggedChange, RecordsRequest, decode, encode,
+    ChangePage, CopyPage, CopyRequest, FenceTransactions, LoggedChange, RecordsRequest, decode, encode,
 };
 pub(crate) use shards::coverage::GetCoverage;
 pub(crate) use shards::follow::IndexProgress;

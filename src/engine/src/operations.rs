@@ -25,6 +25,7 @@ pub mod cluster;
 pub mod collections;
 pub mod consumers;
 mod coordinator;
+mod deletion;
 pub mod exports;
 pub mod files;
 pub mod indexes;

@@ -379,7 +379,7 @@ UNITS = [
     *parts("triggers", ["webhooks", "memory"], tags=(WAITS,)),
     *parts("undo", ["cases", "attributes", "histories", "writers"]),
     *parts("undo", ["clocks"], tags=(WAITS,), programs=("cc",)),
-    *parts("history", ["ids", "recovery", "deposed_leader", "snapshots", "writers"]),
+    *parts("history", ["ids", "recovery", "deposed_leader", "snapshots", "writers", "deletions"]),
     Unit(
         "history/sinks",
         pytest("history/test_sinks.py", requirements="sinks"),

@@ -152,6 +152,7 @@ fn trigger_out(described: TriggerDescription) -> v1::Trigger {
         has_failures: described.has_failures,
         lost_millis: trigger.lost_ms,
         dropped_records: trigger.dropped.as_ref().map_or(0, |dropped| dropped.records),
+        recovered_millis: trigger.recovered_ms,
         dropped_millis: trigger.dropped.map(|dropped| dropped.at_ms),
         backlog_millis: described.backlog_ms,
         shards: described.shards.into_iter().map(shard_out).collect(),

@@ -402,7 +402,10 @@ fn last_result(trigger: &Trigger) -> String {
             time::format_rfc3339(last_ms)
         )
     });
-    result + &lost.unwrap_or_default() + &dropped.unwrap_or_default()
+    let recovered = trigger.recovered_millis.map(|at_ms| {
+        format!(" (may have delivered changes that were lost at {})", time::format_rfc3339(at_ms))
+    });
+    [Some(result), lost, dropped, recovered].into_iter().flatten().collect()
 }
 
 /// The largest lag of all shards.
@@ -531,6 +534,7 @@ fn to_json(trigger: &Trigger) -> Value {
         "lostMillis": trigger.lost_millis,
         "droppedRecords": trigger.dropped_records,
         "droppedMillis": trigger.dropped_millis,
+        "recoveredMillis": trigger.recovered_millis,
         "backlogMillis": trigger.backlog_millis,
         "copying": copy::is_running(trigger),
         "copiedItems": copy::copied_items(trigger),

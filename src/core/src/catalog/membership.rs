@@ -303,6 +303,7 @@ impl Catalog {
 
     /// Replaces a lost partition by an empty one.
     pub(super) fn replace_lost_partition(&mut self, lost: Partition) -> Partition {
+        self.note_recovery(lost.table, self.last_ms);
         self.last_group += 1;
         let group = GroupId(self.last_group);
         let forks = self.tables.get(&lost.table).map_or(0, |table| table.fork_count(lost.group));

@@ -22,7 +22,10 @@ use super::{
 };
 use crate::{
     delivery::LaneProgress,
-    model::id::{GroupId, TableId, Timeline},
+    model::{
+        format,
+        id::{GroupId, TableId, Timeline},
+    },
     stream::{Cursor, Fate},
 };
 
@@ -143,6 +146,16 @@ impl Catalog {
             }
             table.add_fork(last_indexes.clone(), self.last_group, now_ms);
             self.move_readers_back(id, &last_indexes, now_ms);
+            self.note_recovery(id, now_ms);
+        }
+    }
+
+    /// Gives the triggers of a table a loss. Their latest checkpoints were lost with the changes, so nobody knows what their
+    /// functions have got.
+    pub(super) fn note_recovery(&mut self, id: TableId, now_ms: u64) {
+        if self.format >= format::HISTORIES {
+            let triggers = self.triggers.values_mut().filter(|trigger| trigger.table == id);
+            triggers.for_each(|trigger| trigger.recovered_ms = Some(now_ms));
         }
     }
 

@@ -72,6 +72,9 @@ pub struct Trigger {
     /// The records that it has discarded without a destination, until the user dismisses them. Since format 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped: Option<Dropped>,
+    /// When its table lost changes that the function may have got, ms since 1970, until the user dismisses that. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_ms: Option<u64>,
     /// If it was restored: its ticket for the changes that were still due. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<DueTicket>,
@@ -409,7 +412,7 @@ impl Trigger {
 
     /// Whether it has lost or dropped records, and the user has not dismissed that.
     pub fn has_loss(&self) -> bool {
-        self.lost_ms.is_some() || self.dropped.is_some()
+        self.lost_ms.is_some() || self.dropped.is_some() || self.recovered_ms.is_some()
     }
 
     /// The shards to deliver now.
@@ -620,6 +623,7 @@ impl Catalog {
                 let trigger = self.triggers.get_mut(&id).ok_or(Refusal::NoTrigger(id))?;
                 trigger.lost_ms = None;
                 trigger.dropped = None;
+                trigger.recovered_ms = None;
                 Ok(Outcome::Done)
             }
             TriggerCommand::AdoptFailureTable { id } => {
@@ -697,6 +701,7 @@ impl Catalog {
             tags: new.tags,
             lost_ms: None,
             dropped: None,
+            recovered_ms: None,
             due: None,
             former_ids: Vec::new(),
         };

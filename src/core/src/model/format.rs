@@ -34,6 +34,8 @@ pub const PEER_PROOFS: u8 = 18;
 pub const PAIRS: u8 = 18;
 /// The first format in which the catalog knows which recovery windows the stored manifest has.
 pub const STORED_WINDOWS: u8 = 18;
+/// The first format in which the deletion of any table waits for the transactions that it has committed.
+pub const SETTLED_DELETIONS: u8 = 18;
 /// The first format in which a trigger has a time for outages and a client certificate.
 pub const WEBHOOKS: u8 = 17;
 /// The first format in which the archive has triggers, consumers and access keys, and a restore can bring them back.

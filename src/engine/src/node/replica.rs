@@ -104,6 +104,7 @@ pub(super) struct ReplicaLoop {
     range: HashRange,
     format: u8,
     is_draining: Arc<AtomicBool>,
+    fenced_until_ms: Arc<AtomicU64>,
     group: Group,
     leadership: Leadership,
     pub(super) state: watch::Receiver<PartitionState>,
@@ -171,6 +172,7 @@ impl ReplicaLoop {
             calls: calls.clone(),
             inherited_calls: InheritedCalls::default(),
             is_draining: Arc::default(),
+            fenced_until_ms: Arc::default(),
             readers: readers.clone(),
             snapshots_in_transfer: Arc::default(),
             is_quorum_disk_full: is_cramped.clone(),
@@ -190,6 +192,7 @@ impl ReplicaLoop {
             ),
             format,
             is_draining: replica.is_draining.clone(),
+            fenced_until_ms: replica.fenced_until_ms.clone(),
             readers,
             context,
             table,
@@ -588,6 +591,11 @@ impl ReplicaLoop {
         let span = MisdatedSpan::beginning(self.context.environment.now_ms(), state.now_ms)?;
         let is_due = may_note && !state.misdated.covers(span) && !self.context.log.is_full();
         self.term.begin_schema_change(is_due.then_some(Control::Misdated(span))?)
+    }
+
+    fn is_fenced(&self) -> bool {
+        let until_ms = self.fenced_until_ms.load(Ordering::Acquire);
+        until_ms > 0 && self.context.environment.now_ms() < until_ms
     }
 
     fn is_table_deleted(&self) -> bool {

@@ -20,7 +20,9 @@ use watertable_core::{
     stream::{ShardId, StreamArn, table_in_arn},
 };
 
-use super::{backups::open_archive, cut_to_page, invalid, page_size, retention};
+use super::{
+    backups::open_archive, cut_to_page, deletion::settle_transactions, invalid, page_size, retention,
+};
 use crate::{feeds::Lag, guard::Guarded, node::Error};
 
 /// How long to wait for a change of a table to complete before responding. Programs check the table right after the
@@ -357,7 +359,9 @@ pub async fn tag(
 pub async fn delete(caller: &Guarded, name: &str) -> Result<Table, Error> {
     let name = authorize(caller, name)?;
     let table = describe(caller, &name).await?;
-    let outcome = caller.node().command(Command::DeleteTable { name, now_ms: caller.now_ms() }).await?;
+    let command = || Command::DeleteTable { name: name.clone(), now_ms: caller.now_ms() };
+    settle_transactions(caller, &table, &command()).await?;
+    let outcome = caller.node().command(command()).await?;
     if let Outcome::Refused(refusal) = outcome { Err(refusal.into()) } else { Ok(table) }
 }
 

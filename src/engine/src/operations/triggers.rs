@@ -460,7 +460,8 @@ pub async fn dismiss_loss(caller: &Guarded, text: &str) -> Result<TriggerDescrip
     // The trigger of a deleted table goes with its loss.
     let trigger = find(caller, text).await?;
     let id = trigger.id;
-    let described = describe(caller, Trigger { lost_ms: None, dropped: None, ..trigger }).await;
+    let described =
+        describe(caller, Trigger { lost_ms: None, dropped: None, recovered_ms: None, ..trigger }).await;
     caller.feeds().dismiss_trigger_loss(id).await?;
     Ok(described)
 }

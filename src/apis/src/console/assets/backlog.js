@@ -30,11 +30,11 @@ export function backlogText(shards) {
 
 /**
  * The notice that stays until the user dismisses a loss; `null`: there is none.
- * @param {{lostMillis?: number, droppedMillis?: number, droppedRecords?: number}} reader
+ * @param {{lostMillis?: number, droppedMillis?: number, droppedRecords?: number, recoveredMillis?: number}} reader
  * @param {() => Promise<void>} dismiss
  */
-export function lossNotice({ lostMillis, droppedMillis, droppedRecords = 0 }, dismiss) {
-    if (lostMillis === undefined && droppedMillis === undefined) {
+export function lossNotice({ lostMillis, droppedMillis, droppedRecords = 0, recoveredMillis }, dismiss) {
+    if ((lostMillis ?? droppedMillis ?? recoveredMillis) === undefined) {
         return null;
     }
     const dropped = `${plural(droppedRecords, "record")} given up and kept nowhere, the last at `;
@@ -44,6 +44,8 @@ export function lossNotice({ lostMillis, droppedMillis, droppedRecords = 0 }, di
         lostMillis &&
             el("p", "It has lost records: at ", moment(lostMillis), " they were trimmed before it read them."),
         droppedMillis && el("p", dropped, moment(droppedMillis), "."),
+        recoveredMillis &&
+            el("p", "It may have delivered changes that were lost in the recovery of ", moment(recoveredMillis), "."),
         button("Dismiss the loss", dismiss, "small"),
     );
 }

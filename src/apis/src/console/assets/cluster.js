@@ -383,8 +383,8 @@ export function watchConsumers(signal) {
 }
 
 /** Whether a trigger or a consumer has lost or dropped records, and nobody has dismissed that. */
-export const hasLoss = ({ lostMillis, droppedMillis, gap, shards }) =>
-    lostMillis !== undefined || droppedMillis !== undefined || gap || shards.some((shard) => shard.gap);
+export const hasLoss = ({ lostMillis, droppedMillis, recoveredMillis, gap, shards }) =>
+    (lostMillis ?? droppedMillis ?? recoveredMillis) !== undefined || gap || shards.some((shard) => shard.gap);
 
 /** Whether a node is known not to answer. */
 export const isDown = (id) => state.cluster?.nodes.some(({ nodeId, alive }) => nodeId === id && !alive) ?? false;

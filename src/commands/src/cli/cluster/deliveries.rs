@@ -155,7 +155,13 @@ fn trigger_loss(trigger: &Trigger) -> Option<Finding> {
         let last = time::format_rfc3339(last_ms);
         format!("has given up records, and keeps them nowhere: {count}, the last at {last}")
     });
-    let losses: Vec<String> = trimmed.into_iter().chain(dropped).collect();
+    let recovered = trigger.recovered_millis.map(|at_ms| {
+        format!(
+            "may have delivered changes that were lost in the recovery of {}",
+            time::format_rfc3339(at_ms)
+        )
+    });
+    let losses: Vec<String> = trimmed.into_iter().chain(dropped).chain(recovered).collect();
     let name = name_of(trigger);
     (!losses.is_empty()).then(|| {
         warning(

@@ -58,6 +58,7 @@ fn former_trigger() -> Trigger {
         tags: [(NAME_TAG.to_owned(), "verify".to_owned())].into(),
         lost_ms: None,
         dropped: None,
+        recovered_ms: None,
         due: None,
         former_ids: Vec::new(),
     }

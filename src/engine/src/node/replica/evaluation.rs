@@ -147,7 +147,7 @@ impl ReplicaLoop {
     ) -> Result<StepResult, Error> {
         // To let it wait could deadlock: it may hold locks in another partition that is being drained.
         if let TransactionStep::Prepare { writes, .. } = step
-            && (self.is_draining.load(Ordering::Acquire) || self.is_table_deleted())
+            && (self.is_draining.load(Ordering::Acquire) || self.is_fenced() || self.is_table_deleted())
         {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }
@@ -155,9 +155,9 @@ impl ReplicaLoop {
         let effect = effect.map_err(|error| self.on_unreadable(error))?;
         // The archive may have all of this log already, but would get the parts in other partitions. A repeated commit has
         // no effect, and gets its response.
-        if let TransactionStep::Commit { writes, .. } = step
+        if let TransactionStep::Commit { writes, others, .. } = step
             && !(effect.changes.is_empty() && effect.side_effects.writes.is_empty())
-            && self.is_table_deleted()
+            && ((!others.is_empty() && self.is_fenced()) || self.is_table_deleted())
         {
             return Ok(StepResult::Rejected(vec![Some(CancelReason::Conflict); writes.len()]));
         }

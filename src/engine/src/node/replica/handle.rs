@@ -124,6 +124,8 @@ pub(crate) struct Replica {
     pub(crate) inherited_calls: InheritedCalls,
     /// Whether it takes no new locks, because it is to be sealed.
     pub is_draining: Arc<AtomicBool>,
+    /// Until when it refuses transactions with other partitions, because its table is to be deleted; ms since 1970.
+    pub fenced_until_ms: Arc<AtomicU64>,
     /// The progress of the readers of its shards.
     pub readers: watch::Receiver<Checkpoints>,
     /// Number of snapshots being sent from here; while there are any, the log is not trimmed.

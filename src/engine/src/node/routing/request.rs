@@ -67,6 +67,11 @@ pub(crate) struct CheckUnchanged {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GetOldestLock;
 
+/// Makes a leader refuse transactions with other partitions for a few seconds, because its table is about to be deleted. The
+/// response says whether other tables have finished all transactions that the partition has committed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FenceTransactions;
+
 /// Finds the cursor at which a reader of a shard starts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Locate {

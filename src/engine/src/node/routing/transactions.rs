@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     ops::{Bound, ControlFlow},
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -13,20 +13,22 @@ use tokio::time::Instant;
 use watertable_core::{
     model::id::{GroupId, TransactionId},
     partition::{
-        Commit, DECISION_RETENTION_MS, Decision, Lock, Space, Span, StepResult, TransactionAttempt,
-        TransactionStep, lock_of, range_of, read_lock, stored_item,
+        Commit, Control, DECISION_RETENTION_MS, Decision, Lock, Space, Span, StepResult, TransactionAttempt,
+        TransactionStep, lock_of, range_of, read_lock, stored_item, table_and_hash,
     },
 };
 
 use super::{
     attempts::Attempts,
     partition::{PartitionRequest, ReadFrom},
-    request::{CheckUnchanged, GetAtomically, GetOldestLock},
+    request::{CheckUnchanged, FenceTransactions, GetAtomically, GetOldestLock},
 };
 use crate::node::{Error, Node, replica::handle::Replica};
 
 /// Items count as changed if more than this many pages of the log would have to be read to tell.
 const PAGES_MAX: usize = 4;
+/// How long [`FenceTransactions`] holds, ms. It must outlast the deletion that follows it, and end if none does.
+const FENCE_MS: u64 = 15_000;
 
 /// The tokens of transactions that this node has committed recently, with the digests of their requests. The
 /// deciding partition knows its own tokens, but a different request with the same token may be decided elsewhere.
@@ -100,7 +102,7 @@ impl Node {
         };
         match request.await {
             Ok(StepResult::Committed { changes, stamp_ms, .. }) => Ok(Some(Commit { changes, stamp_ms })),
-            // If the deciding table is deleted, so is its decision: an exception to atomicity (docs/transactions.md).
+            // A deletion has waited for the commits of its table, unless the partition was lost (`operations::deletion`).
             Ok(StepResult::Aborted) | Err(Error::NotFound(_)) => Ok(None),
             Ok(result) => Err(unexpected(&result)),
             Err(error) => Err(error),
@@ -164,8 +166,17 @@ impl Node {
 
     /// Whether no other partition can still have a lock of a transaction that this replica has committed with a stamp.
     pub(crate) async fn are_commits_finished(&self, replica: &Replica) -> Result<bool, Error> {
+        self.are_finished(self.read_last_commits(replica).await?).await
+    }
+
+    async fn read_last_commits(&self, replica: &Replica) -> Result<Vec<(Bytes, u64)>, Error> {
         let (node, span) = (self.clone(), range_of(Space::Decisions, replica.table, replica.range));
-        for (key, stamp_ms) in self.run_blocking(move || node.last_commits(&span)).await??.into_values() {
+        Ok(self.run_blocking(move || node.last_commits(&span)).await??.into_values().collect())
+    }
+
+    /// Whether the partitions of these keys have finished the commits up to these stamps.
+    async fn are_finished(&self, commits: Vec<(Bytes, u64)>) -> Result<bool, Error> {
+        for (key, stamp_ms) in commits {
             match self.oldest_lock(&key).await {
                 // A commit is stamped no earlier than its locks.
                 Ok(Some(since_ms)) if since_ms <= stamp_ms => return Ok(false),
@@ -312,5 +323,20 @@ impl PartitionRequest for GetOldestLock {
             .iter()
             .map(|(_, lock)| lock.since_ms)
             .min())
+    }
+}
+
+impl PartitionRequest for FenceTransactions {
+    const IS_READ: bool = false;
+
+    async fn handle(self, node: &Node, replica: &Replica) -> Result<bool, Error> {
+        node.ensure_leader(replica)?;
+        replica.fenced_until_ms.store(node.now_ms() + FENCE_MS, Ordering::Release);
+        // Commits that were evaluated before the fence are applied before this entry.
+        replica.propose_control(Control::Stamp { at_least_ms: 0 }).await?;
+        let mut commits = node.read_last_commits(replica).await?;
+        commits.retain(|(key, _)| table_and_hash(key).is_some_and(|(table, _)| table != replica.table));
+        // A partition that does not answer may have locks.
+        Ok(node.are_finished(commits).await == Ok(true))
     }
 }

@@ -165,6 +165,7 @@ requests! {
         CallsPage(GetCallsPage) -> RecentCalls(CallsPage),
         ReadIndex(#[serde(skip)] GetReadIndex) -> Mark(u64),
         WaitForIndex(WaitForIndex) -> Filled(#[serde(skip)] ()),
+        FenceTransactions(#[serde(skip)] FenceTransactions) -> Unchanged(bool),
     }
     remote {
         Object(ObjectRequest) -> Object(Result<ObjectResponse, objects::Error>),
