@@ -153,6 +153,16 @@ def test_an_omission_that_matches_nothing_is_refused(node, postgres, name):
     assert postgres.items(table) == [{"id": "a"}]
 
 
+def test_an_omission_is_not_taken_on_trust_in_an_empty_table(node, postgres):
+    table = Table(node)
+    assert "--omit-absent" in table.sink(postgres, "--omit", "emial", code=2)
+    assert "Repeat --omit" in table.sink(postgres, "--omit", "email,phone", "--omit-absent", code=2)
+    table.sink(postgres, "--omit", "email", "--omit-absent")
+    table.put({"id": "a", "email": "private"}, {"id": "b", "Email": "private"})
+    table.sink(postgres, "--omit", "email")
+    assert postgres.items(table) == [{"id": "a"}, {"id": "b"}]
+
+
 def test_in_opensearch_the_first_value_does_not_decide_the_type_of_a_field(node, opensearch):
     table = Table(node, {"id": "a", "total": Decimal("30.00"), "note": "2026-01-31"})
     table.sink(opensearch)

@@ -74,10 +74,16 @@ impl Session<'_> {
     /// This comes before anything is saved, so that a corrected command simply begins.
     async fn check_omissions(&self) -> Result<(), Error> {
         let Process { client, options, .. } = self.process;
-        for (at, table) in self.tables.iter().enumerate().filter(|_| !options.omits_absent) {
+        for (at, table) in self.tables.iter().enumerate() {
             if !table.selection.omitted.is_empty() {
                 let saved = self.destination.load(at).await?;
-                omissions::check(client, table, saved.as_ref().map(|saved| &saved.table)).await?;
+                omissions::check(
+                    client,
+                    table,
+                    saved.as_ref().map(|saved| &saved.table),
+                    options.omits_absent,
+                )
+                .await?;
             }
         }
         Ok(())

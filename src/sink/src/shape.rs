@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::value::{RawValue, to_raw_value};
 use watertable_core::{
-    model::{Corrupt, Item, codec},
+    model::{AttributeName, Corrupt, Item, codec},
     stream::Record,
 };
 
@@ -14,12 +14,17 @@ use crate::{Error, Selection, definition::Table};
 /// How JSON writes a NUL.
 const NUL: &str = r"\u0000";
 
+/// Letter case does not count: one program that writes `Email` must not undo `--omit email`.
+fn is_omitted(selection: &Selection, name: &AttributeName) -> bool {
+    selection.omitted.iter().any(|omitted| omitted.as_str().eq_ignore_ascii_case(name.as_str()))
+}
+
 /// Errors: the options would leave an item without its key.
 pub(crate) fn check(table: &Table) -> Result<(), Error> {
-    let Selection { omitted, renamed, .. } = &table.selection;
+    let renamed = &table.selection.renamed;
     for key in table.key.names() {
         let name = table.selection.name_of(key);
-        if omitted.contains(key) {
+        if is_omitted(&table.selection, key) {
             return Err(Error::Invalid(format!(
                 "{key} is a key of table {}, and cannot be left out",
                 table.name
@@ -41,7 +46,7 @@ pub(crate) fn item(selection: &Selection, item: &Bytes) -> Result<Bytes, Corrupt
         return Ok(item.clone());
     }
     let attributes = codec::decode_item(item)?.into_map().into_iter();
-    let kept = attributes.filter(|(name, _)| !selection.omitted.contains(name));
+    let kept = attributes.filter(|(name, _)| !is_omitted(selection, name));
     let (renamed, others): (Vec<_>, Vec<_>) =
         kept.partition(|(name, _)| selection.renamed.contains_key(name));
     let mut shaped: Item = others.into_iter().collect();
@@ -128,6 +133,7 @@ mod tests {
             ("_version", "3"),
             ("version", "4"),
             ("email", "5"),
+            ("EMail", "5"),
             ("c", "6"),
         ]);
         assert_eq!(

@@ -229,7 +229,7 @@ fn of_table<'a>(
         let rest = value.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix(separator));
         Some((selection, rest.or(is_only.then_some(value))?))
     });
-    let unnamed = || Error::Invalid(format!("{value} must begin with one of the tables and \"{separator}\""));
+    let unnamed = || Error::Invalid(format!("with several tables, write {value} as TABLE{separator}{value}"));
     named.min_by_key(|(_, rest)| rest.len()).ok_or_else(unnamed)
 }
 

@@ -136,18 +136,19 @@ impl<'a> Postgres<'a> {
         Ok(())
     }
 
-    /// Errors: a foreign key deletes or changes rows of a mirror, which would then differ from its table.
+    /// Errors: a foreign key deletes or changes rows of a mirror, which would then differ from its table. Or it has `RESTRICT`,
+    /// which PostgreSQL cannot defer.
     ///
     /// Nobody can add a foreign key to a table that an open transaction has written, so a check before the commit is enough.
     async fn refuse_cascades(&self) -> Result<(), Error> {
         let query = "SELECT conname::text, conrelid::regclass::text FROM pg_constraint \
-                     WHERE contype = 'f' AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')) \
+                     WHERE contype = 'f' AND (confdeltype <> 'a' OR confupdtype <> 'a') \
                      AND conrelid IN (SELECT to_regclass(name) FROM unnest($1::text[]) AS name) LIMIT 1";
         let relations: Vec<_> = self.statements.iter().map(|it| &it.relation).collect();
         let Some(row) = self.connection.client.query_opt(query, &[&relations]).await? else { return Ok(()) };
         let (name, mirror): (String, String) = (row.try_get(0)?, row.try_get(1)?);
         Err(Error::Stopped(format!(
-            "the foreign key {name} would delete or change rows of the mirror {mirror} that its table still has. Give it \
+            "the foreign key {name} would delete, change or keep rows of the mirror {mirror}, unlike its table. Give it \
              ON DELETE NO ACTION and ON UPDATE NO ACTION, and start again"
         )))
     }
