@@ -65,7 +65,7 @@ pub struct Arguments {
     /// Of several rows with the same key, keep the last one.
     #[arg(long)]
     last_wins: bool,
-    /// Load a file that seems to be only a part: it is cut off in its last row, or lacks the last page of a response.
+    /// Load a file that seems to be only a part: its last row ends after too few fields, or it lacks the last page of a response.
     #[arg(long)]
     partial: bool,
     /// Allow an attribute to have another type than in the table's items.
@@ -119,7 +119,7 @@ struct Spreadsheet {
 
 const HEADING: &str = "Spreadsheets";
 const REPEAT_ADVICE: &str =
-    "if the table needs a sort key, create it with --sort; --last-wins keeps the last row";
+    "if the table needs a sort key, delete it and load with --sort; --last-wins keeps the last row";
 
 /// Loads a file, and prints a summary.
 pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {

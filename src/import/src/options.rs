@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 pub use encoding_rs::Encoding;
 
-use watertable_core::model::{AttributeValue, KeySchema, KeyType, TableName};
+use watertable_core::model::{KeySchema, KeyType, TableName};
 
 const MIB: usize = 1024 * 1024;
 /// Most cells in a row. Excel has 16,384 columns.
@@ -25,8 +25,8 @@ pub struct Options {
     pub is_typed: bool,
     /// Types of columns, by name.
     pub types: BTreeMap<String, ColumnType>,
-    /// The types that the items of the table have, for the attributes that have only one.
-    pub present_types: BTreeMap<String, ColumnType>,
+    /// The names of the types that the items of the table have, for the attributes that have only one.
+    pub present_types: BTreeMap<String, &'static str>,
     /// Whether a file may be cut off in its last row, or be only some pages of a response.
     pub allows_partial: bool,
     /// Names of columns, by their numbers from 0. An empty name leaves the column out.
@@ -129,16 +129,6 @@ pub enum ColumnType {
 impl ColumnType {
     pub(super) const TEXT: Self = Self::Scalar(KeyType::S);
     pub(super) const NUMBER: Self = Self::Scalar(KeyType::N);
-
-    /// The type of a string, a number or a boolean.
-    pub fn of_scalar(value: &AttributeValue) -> Option<Self> {
-        match value {
-            AttributeValue::S(_) => Some(Self::TEXT),
-            AttributeValue::N(_) => Some(Self::NUMBER),
-            AttributeValue::Bool(_) => Some(Self::Bool),
-            _ => None,
-        }
-    }
 
     const ALL: [Self; 10] = [
         Self::TEXT,

@@ -10,7 +10,7 @@ use std::{
 use watertable_core::model::{AttributeValue, Item, KeySchema, KeyType};
 
 use super::{
-    Change, Column, ColumnType, Decimal, Entry, Error, Event, Options, Origin, Schema,
+    Change, Column, Decimal, Entry, Error, Event, Options, Origin, Schema,
     buffer::Buffer,
     compression::{self, reporting},
     encoding::Decoder,
@@ -250,14 +250,11 @@ impl<'a> Reader<'a> {
 
 /// Errors: the item would give an attribute a second type. A condition on that attribute then finds only some items.
 fn check_types(item: &Item, options: &Options) -> Result<(), String> {
-    for (name, value) in item.iter().filter(|(name, _)| !options.types.contains_key(name.as_str())) {
-        if let (Some(kind), Some(present)) =
-            (ColumnType::of_scalar(value), options.present_types.get(name.as_str()))
-            && kind != *present
-        {
-            let (kind, present) = (kind.name(), present.name());
+    for (name, value) in item.iter().filter(|(_, value)| **value != AttributeValue::Null) {
+        let kind = value.type_name();
+        if let Some(present) = options.present_types.get(name.as_str()).filter(|present| **present != kind) {
             return Err(format!(
-                "{name} is {kind}, but {present} in the table's items; --mixed-types allows that"
+                "{name} is {kind}, but {present} in the table's items; --mixed-types allows that, and --type converts a column"
             ));
         }
     }
