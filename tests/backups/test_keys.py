@@ -145,9 +145,16 @@ def test_an_archive_without_a_key_gets_no_secrets(new_site, function, archive):
 
     new = new_site()
     assert "access keys cannot be restored" in new.run("restore", "--all", "--dry-run")
-    output = new.run("restore", "--all", "--with-triggers", "--with-keys", code=1)
-    assert "--archive-key" in output and "lacks its signing secret" in output
+    assert "--archive-key" in new.run("restore", "--all", "--with-triggers", "--with-keys", code=2)
+    assert not new.exists("users")
+    assert "lacks its signing secret" in new.run("restore", "--all", "--with-triggers")
     assert keys_of(new) == {}
+    assert "without its secrets" in new.run("trigger", "resume", "verify", code=2)
+    new.run("trigger", "update", "verify", "--header", f"Authorization: {HEADER_VALUE}")
+    new.run("trigger", "resume", "verify")
+    new.sign_up(["ada"])
+    function.wait_for(["ada"])
+    assert [headers["Authorization"] for headers, _ in function.calls] == [HEADER_VALUE]
 
 
 def test_the_archive_key_hides_the_secrets_and_the_master_key_is_not_needed(new_site, function, archive, tmp_path):

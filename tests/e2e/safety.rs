@@ -78,6 +78,69 @@ async fn a_template_takes_no_protection_away_without_consent() {
 }
 
 #[tokio::test]
+async fn a_template_takes_no_deny_away_without_consent() {
+    let cluster = Cluster::start(1).await;
+    let write_template = |denied: &[&str]| {
+        let deny = |action| json!({ "Effect": "Deny", "Principal": "*", "Action": action, "Resource": "*" });
+        let template = json!({ "Resources": { "Users": { "Type": "AWS::DynamoDB::Table", "Properties": {
+            "TableName": "users", "BillingMode": "PAY_PER_REQUEST",
+            "KeySchema": [{ "AttributeName": "id", "KeyType": "HASH" }],
+            "AttributeDefinitions": [{ "AttributeName": "id", "AttributeType": "S" }],
+            "ResourcePolicy": { "PolicyDocument": { "Statement": Vec::from_iter(denied.iter().map(deny)) } },
+        }}}});
+        write(&cluster, "template.json", template.to_string());
+    };
+    let steps: [(&[&str], _); 3] =
+        [(&["dynamodb:Scan"], 0), (&["dynamodb:Scan", "dynamodb:Query"], 0), (&["dynamodb:Query"], 1)];
+    for (denied, code) in steps {
+        write_template(denied);
+        expect(&cluster, "apply template.json", code, "");
+    }
+    expect(&cluster, "apply template.json --yes", 0, "loses a Deny");
+}
+
+#[tokio::test]
+async fn a_recovered_node_does_not_give_way_to_a_node_that_it_has_left_out() {
+    let mut cluster = Cluster::start(3).await;
+    expect(&cluster, "table create users --key id:S", 0, "");
+    (0..3).for_each(|node| cluster.kill(node));
+    let (data, left_out) = (cluster.nodes[0].data.display().to_string(), cluster.nodes[1].address.clone());
+    let (status, said) = run_in(cluster.root(), &["recover", "--data", &data, "--yes"]);
+    assert!(status.success(), "{said}");
+    cluster.nodes[1].start(&[]);
+    cluster.nodes[0].start(&["--join", &left_out]);
+    until("the other cluster being seen", async || {
+        cluster.nodes[0].log().contains("ANOTHER CLUSTER").then_some(())
+    })
+    .await;
+    expect(&cluster, r#"item put users {"id":"a"}"#, 0, "");
+}
+
+#[tokio::test]
+async fn a_first_node_on_an_empty_disk_takes_no_table() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.kill(0);
+    fs::remove_dir_all(&cluster.nodes[0].data).expect("it is removed");
+    cluster.nodes[0].start(&[]);
+    let create = [
+        "table",
+        "create",
+        "lost",
+        "--key",
+        "id:S",
+        "--timeout",
+        "200ms",
+        "--endpoint",
+        &cluster.nodes[0].address,
+    ];
+    until("the node stopping", async || {
+        assert!(!run_in(cluster.root(), &create).0.success());
+        cluster.nodes[0].log().contains("is a cluster of its own").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_second_undo_does_not_bring_the_damage_back() {
     let cluster = with_table().await;
     let put_price =
@@ -117,7 +180,18 @@ async fn flags_only_narrow_a_key_and_the_last_key_stays() {
     expect(&cluster, &format!("key policy shop --table salaries --replace {admin}"), 0, "changed");
     expect(&cluster, &format!("item scan salaries {shop}"), 0, "");
 
+    expect(
+        &cluster,
+        &format!("key policy shop --table salaries --table users --replace {admin}"),
+        0,
+        "changed",
+    );
+    expect(&cluster, &format!("key policy shop --table users {admin}"), 0, "changed");
+    expect(&cluster, &format!("key policy shop --table salaries {admin}"), 2, "--replace");
+
     expect(&cluster, &format!("key rotate shop {admin}"), 0, "the old secret works for");
+    expect(&cluster, &format!("key rotate shop {admin}"), 1, "still works until");
+    expect(&cluster, &format!("key delete admin {admin}"), 1, "may do everything");
     expect(&cluster, &format!("key delete shop {admin}"), 0, "deleted");
     expect(&cluster, &format!("key delete admin {admin}"), 1, "last access key");
     expect(&cluster, &format!("key delete admin --yes {admin}"), 0, "deleted");
@@ -133,8 +207,9 @@ async fn a_restored_table_has_its_policy_and_no_policy_allows_everyone() {
             json!({ "ResourceArn": arn("users"), "Policy": json!({ "Statement": statement }).to_string() });
         cluster.nodes[0].dynamodb("PutResourcePolicy", &request.to_string()).0
     };
-    assert_eq!((put_policy("Allow"), put_policy("Deny")), (400, 200));
+    // The backup is older than the policy.
     expect(&cluster, "backup create users", 0, "");
+    assert_eq!((put_policy("Allow"), put_policy("Deny")), (400, 200));
     expect(&cluster, "restore --backup users --to copy", 0, "");
     let (_, found) =
         cluster.nodes[0].dynamodb("GetResourcePolicy", &json!({ "ResourceArn": arn("copy") }).to_string());
@@ -159,6 +234,14 @@ async fn encryption_that_is_asked_for_is_there_or_the_request_fails() {
     cluster.nodes[0].flags.push("--encrypted-volume".to_owned());
     cluster.start_all().await;
     assert_eq!(create_encrypted(&cluster).0, 200);
+
+    // A shared archive without a key would have the items in the clear.
+    let mut exposed = Cluster::start(1).await;
+    exposed.kill(0);
+    let archive = exposed.root().join("shared").display().to_string();
+    exposed.nodes[0].flags.extend(["--encrypted-volume".to_owned(), "--archive".to_owned(), archive]);
+    exposed.start_all().await;
+    assert!(create_encrypted(&exposed).1.to_string().contains("--archive-key"));
 
     let (status, said) = cluster.stranger().run_to_end(&["--join", &cluster.nodes[0].address]);
     assert!(!status.success() && said.contains("would store it in the clear"), "{said}");
@@ -199,6 +282,11 @@ async fn a_load_that_would_store_only_a_part_names_its_flag() {
     expect(&cluster, "load users first.csv", 0, "");
     let page =
         json!({ "Items": [{ "id": { "S": "7" } }], "LastEvaluatedKey": { "id": { "S": "7" } } }).to_string();
+    // Neither a declared type nor the table's own makes a cell fit.
+    for (content, flags) in [("id,zip\n8,01067\n", " --type zip:S"), ("id,zip\n9,\"1,2\"\n", "")] {
+        write(&cluster, "file", content);
+        expect(&cluster, &format!("load users file{flags}"), 2, "N in the table's items; --mixed-types");
+    }
     for (content, flag) in [
         (&b"id,total\n2,10\n2,20\n"[..], "--last-wins"),
         (b"id,name,price\n3,tea,12\n4,sa", "--partial"),

@@ -48,6 +48,7 @@ async fn start(join: Vec<String>) -> Node {
         function_deny: DeniedAddresses::default(),
         insecure_grpc: false,
         is_volume_protected: true,
+        objection_time: Duration::ZERO,
         master_keys: None,
         cors: Vec::new(),
         tail_bytes: 1 << 20,

@@ -85,7 +85,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("daemon", "rpc terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink threads access::Policy access::User",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink threads proof access::Policy access::User",
     ),
 ];
 

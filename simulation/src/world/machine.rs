@@ -243,6 +243,7 @@ impl Machine {
             cluster_secret: Some(Secret::of([0; 4])),
             insecure_grpc: true,
             is_volume_protected: true,
+            objection_time: Duration::ZERO,
             token: None,
             tls: None,
             function_deny: Default::default(),

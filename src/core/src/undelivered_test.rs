@@ -120,6 +120,7 @@ impl Scene {
             lost_ms: None,
             dropped: None,
             recovered_ms: None,
+            lacks_secrets: false,
             due: None,
             former_ids: Vec::new(),
         });

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use self::{document::Node, evaluate::Scope};
-pub use self::{tables::Table, triggers::Trigger};
+pub use self::{policies::denials, tables::Table, triggers::Trigger};
 
 /// What is wrong with a template.
 #[derive(Debug, PartialEq, Eq)]

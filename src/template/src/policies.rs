@@ -10,12 +10,17 @@ pub(crate) fn document(property: &Value) -> Value {
     document.as_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| document.clone())
 }
 
+/// The statements of a policy that deny something.
+pub fn denials(policy: &Value) -> Vec<&Value> {
+    let statements = &policy["Statement"];
+    let statements = statements.as_array().map_or(std::slice::from_ref(statements), Vec::as_slice);
+    statements.iter().filter(|statement| statement["Effect"] == "Deny").collect()
+}
+
 /// A stream's policy is not applied, because it must name an ARN that each new stream changes. Errors: it may deny something.
 pub(crate) fn check_of_stream(scope: &Scope<'_>, specification: &Node) -> Result<(), Fault> {
     let Some(node) = scope.branch(specification)?.get("ResourcePolicy") else { return Ok(()) };
-    let statements = document(&scope.value(node)?)["Statement"].take();
-    let statements = statements.as_array().map_or(std::slice::from_ref(&statements), Vec::as_slice);
-    if statements.iter().any(|statement| statement["Effect"] == "Deny") {
+    if !denials(&document(&scope.value(node)?)).is_empty() {
         return Err(node.fault(
             "the policy of a stream cannot be applied, and this one has a Deny. Remove it from the template, and set it with \
              PutResourcePolicy, or deny the stream in the policies of the keys",

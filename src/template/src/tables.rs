@@ -274,6 +274,9 @@ fn evaluate(scope: &Scope<'_>, property: &str, node: &Node, wanted: &mut Wanted)
             list.iter().map(|index| scope.part(index, &OF_VECTOR_INDEX)).filter(is_there).collect()
         }
         "Replicas" if !list.is_empty() => {
+            if let Some(stream) = scope.branch(&list[0])?.get("ReplicaStreamSpecification") {
+                policies::check_of_stream(scope, stream)?;
+            }
             let part = |(at, replica)| scope.part(replica, if at == 0 { &OF_REPLICA } else { &[] });
             list.iter().enumerate().map(part).filter(is_there).collect()
         }

@@ -2,12 +2,15 @@
 
 mod rights;
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use watertable_client::{AccessKey, AccessKeyChange, AccessKeySecret, Client, NewAccessKey, Options};
+use watertable_net::proof::Challenger;
 use watertable_runtime::{Identity, KeySource};
 use watertable_terminal::consent::require_consent;
+use watertable_wire::rpc::TcpConnector;
 
 use self::rights::Rights;
 use super::{
@@ -91,6 +94,9 @@ enum Command {
         /// Print only ID:SECRET.
         #[arg(long, short)]
         quiet: bool,
+        /// Do not ask, even if this ends the overlap of an earlier rotation.
+        #[arg(long)]
+        yes: bool,
     },
     /// Reject requests signed with an access key, until it is enabled again.
     #[command(after_help = "Example:\n  watertable key disable shop")]
@@ -111,7 +117,7 @@ enum Command {
     /// use `key disable`.
     ///
     /// Once the last key is deleted, each node accepts every client on its own machine, and refuses all other clients.
-    /// The command asks before that.
+    /// The command asks before that, and before it deletes the last key that may do everything.
     #[command(after_help = "Example:\n  watertable key delete shop")]
     Delete {
         /// The id or name of the access key.
@@ -127,13 +133,28 @@ impl Arguments {
         let Some(data) = &self.data else { return global.client() };
         let config =
             Config { data: data.clone(), encryption_key: self.encryption_key.clone(), ..Config::default() };
-        let identity = Identity::load(&serve::unlock(&config).await?, data);
+        let environment = serve::unlock(&config).await?;
+        let identity = Identity::load(&environment, data);
         let identity = identity.map_err(|source| Error::File { path: data.clone(), source })?;
         let missing = || {
             Error::Invalid(format!("{} is not the data directory of a node that has started", data.display()))
         };
         let options = Options { cluster_secret: identity.ok_or_else(missing)?.secret, ..global.options()? };
-        Ok(Client::connect(global.endpoint.clone(), options)?)
+        let has_tls =
+            options.authorities.is_some() || global.endpoint.iter().any(|it| it.starts_with("https://"));
+        let Some(secret) = options.cluster_secret.clone().filter(|_| !has_tls) else {
+            return Ok(Client::connect(global.endpoint.clone(), options)?);
+        };
+        // Whatever listens at the endpoint would get the cluster's secret.
+        let challenger = Challenger {
+            plain: Arc::new(TcpConnector),
+            secure: None,
+            cluster_id: String::new(),
+            secrets: watch::channel(secret.into()).1,
+            is_understood: Arc::new(|| true),
+            random: environment.random,
+        };
+        Ok(Client::connect_over(Arc::new(challenger), global.endpoint.clone(), options)?)
     }
 }
 
@@ -144,7 +165,10 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
             let created = client.create_access_key(NewAccessKey { name, policy: rights.policy()? }).await?;
             return print_secret(global, created, quiet, None);
         }
-        Command::Rotate { key, overlap, quiet } => {
+        Command::Rotate { key, overlap, quiet, yes } => {
+            if !yes && !overlap.is_zero() {
+                require_consent_to_end_overlap(&client, &key).await?;
+            }
             let rotated = client.rotate_access_key(&key, overlap).await?;
             return print_secret(global, rotated, quiet, Some(overlap));
         }
@@ -153,6 +177,9 @@ pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Err
             let narrows = rights.are_limits() && !replace;
             let policy =
                 if narrows { rights.narrow(&find(&client, &key).await?)? } else { rights.policy()? };
+            if replace && policy.is_none() {
+                return Err(Error::Invalid("--replace needs --policy, --table or --read-only".to_owned()));
+            }
             let Some(policy) = policy else { return print_policy(global, &key, find(&client, &key).await?) };
             (key, AccessKeyChange::Policy(policy), "changed")
         }
@@ -176,11 +203,36 @@ async fn find(client: &Client, asked: &str) -> Result<AccessKey, Error> {
     key.ok_or_else(|| Error::Negative(format!("there is no access key {asked}")))
 }
 
+/// A key has at most two secrets, so a rotation ends the overlap of the one before.
+async fn require_consent_to_end_overlap(client: &Client, asked: &str) -> Result<(), Error> {
+    // A key that may rotate need not be allowed to list.
+    let Some(until_ms) = find(client, asked).await.ok().and_then(|key| key.former_secret_expires_ms) else {
+        return Ok(());
+    };
+    require_consent(&format!(
+        "The secret from before the last rotation still works until {}. After another rotation, it is rejected at once.",
+        time::format_rfc3339(until_ms)
+    ))
+}
+
+/// Whether a key is the only enabled one that may do everything.
+fn is_last_administrator(keys: &[AccessKey], asked: &str) -> bool {
+    let administrators: Vec<&AccessKey> =
+        keys.iter().filter(|key| key.policy.is_none() && !key.disabled).collect();
+    matches!(administrators[..], [only] if is_named(only, asked))
+}
+
 async fn delete(client: &Client, key: &str, yes: bool) -> Result<(), Error> {
     if !yes {
         // If the keys cannot be listed, the node refuses to delete the last one.
         let keys = client.list_access_keys().await.unwrap_or_default();
         if !matches!(&keys[..], [only] if is_named(only, key)) {
+            if is_last_administrator(&keys, key) {
+                require_consent(
+                    "This is the last access key that may do everything. Unless the policy of another allows it, only `watertable \
+                     key --data` on a node's machine can manage keys afterwards.",
+                )?;
+            }
             return Ok(client.delete_access_key(key).await?);
         }
         require_consent(

@@ -28,7 +28,7 @@ const LATEST: u64 = u64::MAX;
   watertable restore orders --to orders2 --time 2026-05-01T09:30:00Z
   watertable restore orders payments --suffix _old --time 2026-05-01T09:30:00Z    transactions stay whole
   watertable restore --backup before-migration --to orders2
-  watertable restore --all --with-triggers --with-keys    into a new cluster: everything that the lost one had
+  watertable restore --all --with-triggers --with-keys    into a new cluster: all that an archive with a key has
   watertable restore users --with-triggers    undo the deletion of a table
   watertable restore --all --dry-run          show the cluster, the tables and the point in time
 
@@ -207,6 +207,13 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
         Err(error) if error.code() == Code::Unimplemented => plan_for_earlier_node(client, &query).await?,
         plan => plan?,
     };
+    if request.with_keys && plan.unarchived_access_keys > 0 {
+        return Err(Error::Invalid(
+            "the archive has no access keys, because it had no key of its own (--archive-key). Restore without --with-keys, and \
+             create new keys"
+                .to_owned(),
+        ));
+    }
     service::pass_over_failure_tables(&mut plan);
     let mut notes = service::notes_on_plan(&plan, tables.is_empty(), request.with_keys);
     if request.with_triggers {

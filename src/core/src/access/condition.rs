@@ -4,7 +4,10 @@ use core::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{Detail, PolicyError, Request, User, pattern::Pattern};
+use super::{Detail, PolicyError, Request, User, pattern::Pattern, policy::ANYONE};
+
+/// As in AWS, a range of addresses with a shorter prefix counts as everyone.
+const PRIVATE_PREFIX_BITS_MIN: u8 = 8;
 
 /// One operator with one key, and the values to compare it with.
 #[derive(Clone, Debug)]
@@ -93,9 +96,14 @@ impl Condition {
             matches!(self.key, Key::SourceIp | Key::PrincipalArn | Key::UserName | Key::UserId);
         let is_open = match &self.test {
             Test::Matches(patterns) => {
-                patterns.iter().any(|pattern| pattern.matches("", User { id: "?", name: "?" }))
+                let anyone = User { id: ANYONE, name: ANYONE };
+                let text =
+                    if matches!(self.key, Key::PrincipalArn) { anyone.arn() } else { ANYONE.to_owned() };
+                patterns.iter().any(|pattern| pattern.matches(&text, anyone))
             }
-            Test::Within(networks) => networks.iter().any(|network| network.prefix_len() == 0),
+            Test::Within(networks) => {
+                networks.iter().any(|network| network.prefix_len() < PRIVATE_PREFIX_BITS_MIN)
+            }
             Test::Fixed(_) => true,
         };
         is_of_caller && !self.is_negated && !is_open

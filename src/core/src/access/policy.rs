@@ -14,7 +14,7 @@ use super::{Detail, Request, User, condition::Condition, pattern::Pattern};
 const BYTES_MAX: usize = 20 * 1024;
 
 /// A name that no key has, so that only a wildcard matches it.
-const ANYONE: &str = "(anyone)";
+pub(super) const ANYONE: &str = "(anyone)";
 
 /// A parsed policy. Stored as its text; cheap to clone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -122,12 +122,16 @@ impl Policy {
         self.statements.iter().any(is_public)
     }
 
-    /// Whether a statement allows a user some action on a resource, under any conditions.
+    /// Whether a statement allows a user some action on a resource, under any conditions, and none always denies all of them.
     pub fn allows_some_action_on(&self, resource: &str, user: User<'_>) -> bool {
         let covers = |Choice { patterns, is_negated, .. }: &Choice| {
             patterns.iter().any(|pattern| pattern.matches(resource, user)) != *is_negated
         };
-        self.statements.iter().any(|statement| statement.allows && covers(&statement.resources))
+        let covering = || self.statements.iter().filter(|statement| covers(&statement.resources));
+        let denies_all = |Statement { allows, actions, conditions, .. }: &Statement| {
+            !allows && conditions.is_empty() && !actions.is_negated && actions.texts == ["*"]
+        };
+        covering().any(|statement| statement.allows) && !covering().any(denies_all)
     }
 
     /// The text, as it was given.

@@ -241,6 +241,8 @@ fn a_policy_is_public_if_it_allows_callers_that_it_does_not_name() {
         r#""IpAddress": {"aws:SourceIp": "0.0.0.0/0"}"#,
         r#""StringNotEquals": {"aws:username": "eve"}"#,
         r#""StringLike": {"aws:username": "*"}"#,
+        r#""ArnLike": {"aws:PrincipalArn": "arn:aws:iam::000000000000:user/*"}"#,
+        r#""IpAddress": {"aws:SourceIp": ["0.0.0.0/1", "128.0.0.0/1"]}"#,
     ] {
         assert!(is_public("Allow", everyone, open), "{open}");
     }

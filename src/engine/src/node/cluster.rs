@@ -172,6 +172,10 @@ impl Node {
     /// Waits until the catalog has as many voters as a new partition gets replicas. The nodes of a new cluster vote a moment after
     /// they have joined. Until then, the loss of the first node would leave all tables without a catalog.
     pub(crate) async fn require_voters(&self) -> Result<(), Error> {
+        self.await_objections().await;
+        if self.is_misplaced() {
+            return Err(Error::unavailable("this node is in the wrong cluster, and stops"));
+        }
         let has_voters = || {
             let catalog = self.catalog();
             let usable =

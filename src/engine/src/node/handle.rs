@@ -65,6 +65,8 @@ pub(super) struct Shared {
     pub insecure_grpc: bool,
     /// See [`Settings::is_volume_protected`](super::Settings::is_volume_protected).
     pub is_volume_protected: bool,
+    /// When [`Settings::objection_time`](super::Settings::objection_time) ends.
+    pub objections_until: tokio::time::Instant,
     /// Whether it has stopped because it is in the wrong cluster.
     pub is_misplaced: std::sync::atomic::AtomicBool,
     /// The origins of web pages that may use this node while there are no access keys.

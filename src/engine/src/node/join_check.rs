@@ -66,7 +66,7 @@ impl Node {
                 if !is_foreign {
                     return;
                 }
-                self.stop_if_alone(&format!("--join names {address}, which is in another cluster"));
+                self.stop_if_alone(&other, &format!("--join names {address}, which is in another cluster"));
             }
             sleep(PAUSE).await;
         }

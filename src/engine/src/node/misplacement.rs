@@ -14,12 +14,13 @@ use super::Node;
 /// Anybody can claim to be another cluster, so such a claim stops no node with a table that is older than this, ms.
 const NEW_TABLE_MS: u64 = 600_000;
 
-/// Whether a node with this catalog gives way to the members of another cluster, which call it.
-fn gives_way(catalog: &Catalog, own_id: &str, other_id: &str, now_ms: u64) -> bool {
-    // A recovery appends to the id. The nodes that it has left out may still call.
-    let is_foreign = !other_id.is_empty() && other_id.split('.').next() != own_id.split('.').next();
-    let is_new = catalog.tables.values().all(|table| now_ms < table.created_ms + NEW_TABLE_MS);
-    is_foreign && is_new && is_alone(catalog)
+/// Whether an id is that of another cluster. A recovery appends to the id, and the nodes that it has left out may still run.
+fn is_foreign(own_id: &str, other_id: &str) -> bool {
+    !other_id.is_empty() && other_id.split('.').next() != own_id.split('.').next()
+}
+
+fn has_only_new_tables(catalog: &Catalog, now_ms: u64) -> bool {
+    catalog.tables.values().all(|table| now_ms < table.created_ms + NEW_TABLE_MS)
 }
 
 /// The catalog of a node that has just joined has no nodes yet, or only the first of them.
@@ -37,8 +38,9 @@ impl Node {
             return Ok(());
         }
         let challenge = Challenge::read(io).await?;
-        if gives_way(&self.catalog(), self.cluster_id(), &challenge.cluster_id, self.now_ms()) {
-            self.stop_if_alone("the members of another cluster expect one of theirs at this node's address");
+        if has_only_new_tables(&self.catalog(), self.now_ms()) {
+            let evidence = "the members of another cluster expect one of theirs at this node's address";
+            self.stop_if_alone(&challenge.cluster_id, evidence);
         }
         // With TLS, the secret is never sent over this connection.
         let secrets: Vec<_> =
@@ -46,10 +48,21 @@ impl Node {
         challenge.answer(io, &secrets).await
     }
 
-    /// Stops this node if it is a cluster of its own. `evidence`: why that is wrong.
-    pub(super) fn stop_if_alone(&self, evidence: &str) {
+    /// Gives the members of another cluster the time to call a founder, before that takes its first table and so any write.
+    pub(super) async fn await_objections(&self) {
         let catalog = self.catalog();
-        if is_alone(&catalog) && catalog.nodes.contains_key(&self.id()) {
+        if is_alone(&catalog) && catalog.tables.is_empty() {
+            tokio::time::sleep_until(self.shared.objections_until).await;
+        }
+    }
+
+    /// Stops this node if it is a cluster of its own, and `evidence` says that it belongs to the cluster `other_id`.
+    pub(super) fn stop_if_alone(&self, other_id: &str, evidence: &str) {
+        let catalog = self.catalog();
+        if is_foreign(self.cluster_id(), other_id)
+            && is_alone(&catalog)
+            && catalog.nodes.contains_key(&self.id())
+        {
             self.shared.is_misplaced.store(true, Ordering::Release);
             self.fail(format!(
                 "{evidence}, but this node is a cluster of its own ({}). If its disk is not mounted, mount it. To replace a lost \

@@ -4,7 +4,8 @@ use watertable_core::catalog::Encryption;
 
 use super::{Error, Node};
 
-const WAYS: &str = "Start each node with --encryption-key or --memory, or declare its volume encrypted with --encrypted-volume";
+const WAYS: &str = "Start each node with --encryption-key or --memory, or declare its volume encrypted with --encrypted-volume. \
+                    A shared archive also needs --archive-key";
 
 impl Node {
     /// Whether it stores nothing in the clear, as far as it can know.

@@ -102,6 +102,8 @@ pub struct Settings {
     pub master_keys: Option<MasterKeys>,
     /// Whether its data is protected without master keys: it is in memory, or on a volume that is declared to be encrypted.
     pub is_volume_protected: bool,
+    /// For how long after its start a node that is alone creates no first table, so that another cluster can claim its address.
+    pub objection_time: Duration,
     /// The origins of foreign web pages that may use this node.
     pub cors: Vec<String>,
     /// Bytes of recent log entries kept in memory.
@@ -234,6 +236,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         key_files: key_files.map(Arc::new),
         insecure_grpc: settings.insecure_grpc,
         is_volume_protected: settings.is_volume_protected,
+        objections_until: tokio::time::Instant::now() + settings.objection_time,
         is_misplaced: Default::default(),
         cors: settings.cors.clone(),
         admission: AdmissionControl::new(metrics.clone()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use watertable_core::{
     catalog::{
-        Billing, FOLLOWER_TAG, Options, Table,
+        Billing, Catalog, FOLLOWER_TAG, Options, ResourcePolicy, Table,
         archive::{
             ArchiveCommand, ArchiveFault, Cut, Definition, Failure, Job, Readers, RecordId, Restore,
             ServiceRestore, Target, Task,
@@ -61,6 +61,21 @@ pub struct Extras {
 pub struct PlannedRestore {
     pub restore: Restore,
     partitions: usize,
+}
+
+/// Removes the table's policy from a definition, and returns the last one that its source is known to have had. With an older
+/// one, a key that has lost its rights since would get them back.
+fn take_latest_policy(
+    catalog: &Catalog,
+    history: HistoryId,
+    definition: &mut Definition,
+) -> Option<ResourcePolicy> {
+    let of_moment = definition.options.policies.remove(&None);
+    let table =
+        catalog.tables.get(&definition.table).filter(|table| catalog.uuid(table.id) == definition.uuid);
+    let archived = catalog.archive.histories.get(&history).map(|history| &history.definition.options);
+    let latest = table.map(|table| &table.options).or(archived);
+    latest.map_or(of_moment, |options| options.policies.get(&None).cloned())
 }
 
 /// Finds what is to be restored.
@@ -132,8 +147,8 @@ pub async fn plan(
         failure_table_suffix,
         ..ServiceRestore::default()
     };
-    let policy =
-        definition.options.policies.remove(&None).filter(|_| with_policy || with_settings || with_triggers);
+    let policy = take_latest_policy(&caller.node().catalog(), cut.history, &mut definition)
+        .filter(|_| with_policy || with_settings || with_triggers);
     if !with_settings && !with_triggers {
         service.notes.extend(definition.note_on_settings());
         let Options { billing, on_demand_throughput, encryption, .. } = definition.options;

@@ -153,6 +153,15 @@ pub async fn change(
         given.clone_from(present);
     }
     check_complete(target.as_ref().map(|(url, _)| url), &to)?;
+    let stays_incomplete = target.is_none()
+        && (has_hidden_parts(&trigger.target) || (trigger.lacks_secrets && to == trigger.settings));
+    if enabled == Some(true) && stays_incomplete {
+        return Err(Error::Invalid(
+            "this trigger was restored without its secrets: give its whole address, its headers, its signing secret or its client \
+             certificate with `watertable trigger update` first"
+                .to_owned(),
+        ));
+    }
     let is_moved = target.as_ref().is_some_and(|(url, _)| origin_of(url) != origin_of(&trigger.target));
     if is_moved {
         check_move(&to, credentials)?;

@@ -2,7 +2,7 @@
 
 use watertable_core::model::vector::{self, DistanceFunction};
 use watertable_sdk::table::{
-    AttributeDefinition, Capacities, Definition, Index, KeyElement, ON_DEMAND, VectorIndex,
+    AttributeDefinition, Capacities, Definition, Encryption, Index, KeyElement, ON_DEMAND, VectorIndex,
 };
 
 /// What DynamoDB describes for every new table that is billed on demand.
@@ -45,7 +45,7 @@ fn can_be_made(index: &VectorIndex) -> bool {
         && partition_keys + filters == index.search_schema.len()
 }
 
-/// A copy has the key, the indexes and the stream of its source. It is billed on demand, so that no capacity slows the follower down.
+/// A copy has the key, the indexes, the encryption and the stream of its source. It is billed on demand, so that no capacity slows the follower down.
 pub(super) fn of_copy(source: &Definition) -> Definition {
     let on_demand = |index: &Index| Index { capacities: Capacities::default(), ..index.clone() };
     let vector_indexes = source.vector_indexes.iter().filter(|index| can_be_made(index));
@@ -59,6 +59,8 @@ pub(super) fn of_copy(source: &Definition) -> Definition {
         attribute_definitions: source.definitions_of(of_table.chain(of_indexes).chain(of_vector_indexes)),
         billing_mode: Some(ON_DEMAND.to_owned()),
         stream_specification: source.stream_specification.clone(),
+        // The source's key of KMS may be unknown at the destination.
+        encryption: source.encryption.as_ref().map(|_| Encryption { enabled: true, kind: None, key: None }),
         global_secondary_indexes: source.global_secondary_indexes.iter().map(on_demand).collect(),
         local_secondary_indexes: source.local_secondary_indexes.clone(),
         vector_indexes,

@@ -59,6 +59,8 @@ const KEY_SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 const DELAY_MIN: Duration = Duration::from_secs(2);
 /// How often a node that is not ready says what it waits for.
 const WAITING_REPORT: Duration = Duration::from_secs(5);
+/// The members of a cluster dial a missing one several times within this time.
+const OBJECTION_TIME: Duration = Duration::from_secs(1);
 
 /// The arguments. They override the configuration file.
 #[derive(Debug, Default, clap::Args)]
@@ -348,7 +350,13 @@ pub(crate) async fn start(config: &Config) -> Result<Node, Error> {
 /// Starts a node on the loopback address that only reads an archive. If that is encrypted, so is the data directory, with a key
 /// that ends with the process.
 pub(crate) async fn start_temporary(data: &Path, store: Store, keys: ArchiveKeys) -> Result<Node, Error> {
-    let config = Config { listen: "127.0.0.1:0".to_owned(), data: data.to_owned(), ..Config::default() };
+    // Its data directory is as protected as the archive, so it may have each table that the archive has.
+    let config = Config {
+        listen: "127.0.0.1:0".to_owned(),
+        data: data.to_owned(),
+        encrypted_volume: true,
+        ..Config::default()
+    };
     let environment = Environment::production(None, config.cache_bytes());
     let digits: String = (0..4).map(|_| format!("{:016x}", (environment.random)())).collect();
     let master_keys = (keys.current.is_some() || keys.former.iter().any(Option::is_some))
@@ -398,7 +406,15 @@ fn settings_of(
         function_endpoint: config.function_endpoint.clone(),
         cluster_secret: config.cluster_secret.clone(),
         insecure_grpc: config.insecure_grpc,
-        is_volume_protected: config.memory || config.encrypted_volume,
+        // A shared archive has the same data.
+        is_volume_protected: (config.memory || config.encrypted_volume)
+            && (config.archive.is_none() || config.archive_key.is_some()),
+        // No cluster has a member in memory, or at a port that the system picks.
+        objection_time: if config.memory || config.listen.ends_with(":0") {
+            Duration::ZERO
+        } else {
+            OBJECTION_TIME
+        },
         master_keys,
         token: config.token.clone(),
         tls: certificate_of(config)?,

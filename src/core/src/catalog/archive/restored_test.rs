@@ -59,6 +59,7 @@ fn former_trigger() -> Trigger {
         lost_ms: None,
         dropped: None,
         recovered_ms: None,
+        lacks_secrets: false,
         due: None,
         former_ids: Vec::new(),
     }

@@ -40,19 +40,12 @@ impl Service {
     /// The same for a store that others can read: without access keys, and without the secrets of triggers.
     pub fn without_secrets(mut self) -> Self {
         let count = std::mem::take(&mut self.keys).len() as u64;
-        for readers in self.readers.values_mut() {
-            for trigger in &mut readers.triggers {
-                if remove_secrets(trigger) {
-                    readers.without_secrets.insert(trigger.name_or_id());
-                }
-            }
-        }
+        self.readers.values_mut().flat_map(|readers| &mut readers.triggers).for_each(remove_secrets);
         Self { keys_left_out: (count > 0).then_some(count), ..self }
     }
 }
 
-/// Returns whether the trigger had any.
-fn remove_secrets(trigger: &mut Trigger) -> bool {
+fn remove_secrets(trigger: &mut Trigger) {
     let before = trigger.clone();
     let settings = &mut trigger.settings;
     settings.secret = None;
@@ -62,7 +55,7 @@ fn remove_secrets(trigger: &mut Trigger) -> bool {
         *url = shown_address(url);
     }
     trigger.target = shown_address(&trigger.target);
-    *trigger != before
+    trigger.lacks_secrets |= *trigger != before;
 }
 
 /// The triggers and consumers of one table.
@@ -79,9 +72,6 @@ pub struct Readers {
     /// The last readers that were deleted, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<DeletedReader>,
-    /// The names of the triggers whose secrets are left out. Since format 18.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub without_secrets: BTreeSet<String>,
 }
 
 /// A trigger or a consumer that was deleted. A restore of a time at which it existed names it.
@@ -150,13 +140,18 @@ impl Readers {
 
     /// Names the triggers that a restore brings without their secrets.
     pub fn notes_on_secrets(&self) -> Vec<String> {
-        let note = |name: &String| {
+        let note = |name: String| {
             format!(
                 "trigger {name} lacks its signing secret, headers, client certificate and the tokens in its addresses, because the \
                  archive had no key: give them with `trigger update` before you resume it"
             )
         };
-        self.without_secrets.iter().map(note).collect()
+        self.triggers
+            .iter()
+            .filter(|trigger| trigger.lacks_secrets)
+            .map(Trigger::name_or_id)
+            .map(note)
+            .collect()
     }
 
     /// The stream that was off at a time, but may have had records that the readers still lacked.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use watertable_core::catalog::FOLLOWER_TAG;
 use watertable_follow::EXPIRY_TAG;
 use watertable_sdk::table::{Capacities, Definition, Description, Index, ON_DEMAND, Units};
-use watertable_template::{Fault, Table};
+use watertable_template::{Fault, Table, denials};
 
 use super::{Action, Options, Step};
 use crate::cli::apply::owner::{self, INDEXES_TAG, Ownership, TEMPLATE_TAG};
@@ -446,7 +446,20 @@ impl<'a, 'b> Planner<'a, 'b> {
             self.check_namesake("ResourcePolicy", "replace its policy")?;
         }
         let request = json!({ "ResourceArn": self.found.description.arn, "Policy": policy.to_string() });
-        self.push("set the policy of", "PutResourcePolicy", request);
+        let (what, operation) = ("set the policy of", "PutResourcePolicy");
+        let kept = denials(policy);
+        let loses_denial = self.found.policy.iter().flat_map(denials).any(|denial| !kept.contains(&denial));
+        let step = if loses_denial {
+            self.destructive_step(
+                what,
+                operation,
+                request,
+                "loses a Deny of its policy, so keys may get more rights",
+            )
+        } else {
+            self.step(what, operation, request)
+        };
+        self.changes.steps.push(step);
         Ok(())
     }
 
