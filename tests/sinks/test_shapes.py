@@ -57,7 +57,7 @@ def test_an_omitted_attribute_is_in_no_message_and_no_failure(node, nats):
     table = Table(node)
     node.run("stream", "disable", "--yes", table)
     node.run("stream", "enable", table, "--view", "NEW_AND_OLD_IMAGES")
-    flags = ["--omit", "email", "--rename", "id=key", *table.on_failure]
+    flags = ["--omit", "email", "--omit-absent", "--rename", "id=key", *table.on_failure]
     table.sink(nats, *flags)
     table.put({"id": "a", "email": "private"}, {"id": "a", "email": "private", "n": 1})
     table.put({"id": "large", "email": "private", "text": "\1" * 300_000})

@@ -86,7 +86,7 @@ def test_a_mirror_that_was_emptied_under_the_old_program_is_copied_again(old_pro
 
 def test_the_old_program_does_not_ignore_an_option_that_it_lacks(old_program, node, postgres):
     table = Table(node, {"id": "a"})
-    table.sink(postgres, "--omit", "email")
+    table.sink(postgres, "--omit", "email", "--omit-absent")
     table.put({"id": "a", "email": "private"})
     assert "a newer version" in old_sink(old_program, table, postgres).stderr
     assert postgres.items(table) == [{"id": "a"}]
