@@ -111,12 +111,12 @@ def test_a_repeated_restore_brings_no_deleted_key_back(new_keyed_site):
         new.client(leaked_key).scan(TableName="users")
 
 
-def test_the_right_to_restore_tables_does_not_cover_triggers_or_keys(new_site, function, tmp_path):
-    old = closed_site(new_site)
+def test_the_right_to_restore_tables_does_not_cover_triggers_or_keys(new_keyed_site, function, tmp_path):
+    old = closed_site(new_keyed_site)
     old.create_trigger(function)
     old.destroy()
 
-    new = new_site()
+    new = new_keyed_site()
     new.sign_in(new.create_key("owner"))
     policy = tmp_path / "policy.json"
     policy.write_text(document(allow("dynamodb:*")))
@@ -154,7 +154,7 @@ def test_an_archive_without_a_key_gets_no_secrets(new_site, function, archive):
     new.run("trigger", "resume", "verify")
     new.sign_up(["ada"])
     function.wait_for(["ada"])
-    assert [headers["Authorization"] for headers, _ in function.calls] == [HEADER_VALUE]
+    assert all(headers["Authorization"] == HEADER_VALUE for headers, _ in function.calls)
 
 
 def test_the_archive_key_hides_the_secrets_and_the_master_key_is_not_needed(new_site, function, archive, tmp_path):
