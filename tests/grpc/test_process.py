@@ -88,7 +88,6 @@ def test_a_second_member_does_not_overtake_a_slow_first(cluster, start):
             **table,
             **PROCESS | {"workers": 2, "first_millis": 9000, "millis": 9000, "credit": 5, "stop_at": 0},
         )
-    for language, table in tables.items():
         until("the first has joined", lambda table=table: members(cluster, table))
         seconds[language].send("process", **table, **PROCESS)
     for language in AGENTS:
