@@ -17,7 +17,7 @@ HALF = 1200  # more than a consumer's credit
 
 def load(numbers):
     (folder / "items.csv").write_text("id,n\n" + "".join(f"k{n % 300},{n}\n" for n in numbers))
-    cluster.run("load", folder / "items.csv", "--table", "source", "--timeout", "30s")
+    cluster.run("load", folder / "items.csv", "--table", "source", "--last-wins", "--timeout", "30s")
 
 
 def printed(file):
