@@ -225,7 +225,7 @@ def test_the_life_of_a_key(cluster):
     until("the use being shown", used)
     second = cluster.run("key", "rotate", "app", "-q")
     assert said(first, second) == [None, None]
-    third = cluster.run("key", "rotate", "app", "-q", "--overlap", "1s")
+    third = cluster.run("key", "rotate", "app", "-q", "--overlap", "1s", "--yes")
     until("the overlap ending", lambda: said(first, second, third) == 2 * ["InvalidSignatureException"] + [None])
     cluster.run("key", "disable", "app")
     assert said(third) == ["UnrecognizedClientException"]
