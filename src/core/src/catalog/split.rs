@@ -126,7 +126,17 @@ impl Table {
         self.oldest_kept_ancestor(group).is_some()
     }
 
-    /// The oldest of these ancestors.
+    /// Whether an ancestor of a partition keeps expired records for triggers or consumers.
+    pub fn has_older_held_records(&self, group: GroupId) -> bool {
+        let mut streams =
+            self.streams.iter().filter(|it| it.shards.get(&group).is_some_and(|it| it.parent.is_some()));
+        streams.any(|stream| {
+            self.ancestors(group)
+                .any(|ancestor| stream.shards.get(&ancestor).is_some_and(|shard| shard.is_held))
+        })
+    }
+
+    /// The oldest of the ancestors that [have older records](Self::has_older_records).
     pub fn oldest_kept_ancestor(&self, group: GroupId) -> Option<GroupId> {
         let is_kept = |ancestor: &GroupId| {
             self.streams.iter().any(|stream| {

@@ -678,8 +678,9 @@ impl Catalog {
         let Some(source) = source.map(|table| table.id) else { return Err(Refusal::NoTable(table)) };
         let same = self.triggers.values().filter(|other| other.table == source);
         let has_same_streams = |other: &Trigger| match streams.last_ms() {
-            Some(_) => other.streams.last_ms() == streams.last_ms(),
-            None => other.streams == streams,
+            None if self.format < format::BACKLOGS => other.streams == streams,
+            // Two triggers that follow all later streams are the same, wherever they have begun.
+            last_ms => other.streams.last_ms() == last_ms,
         };
         if let Some(other) = same.clone().find(|other| other.target == target && has_same_streams(other)) {
             let function = function.unwrap_or_else(|| shown_address(&target));

@@ -60,6 +60,10 @@ impl Holds<'_> {
         let Some(table) = catalog.tables.get(&replica.table) else { return Ok(last_old) };
         let state = replica.state.borrow().clone();
         let first = first_retained(node.log(), replica.group.id(), &state);
+        // The records of a key go oldest first, also for registered readers.
+        if table.has_older_held_records(replica.group.id()) {
+            return Ok(first.saturating_sub(1).min(last_old));
+        }
         let holds = Holds { node, replica, catalog: &catalog, table, state, first, last_old };
 
         let mut last_free = holds.for_raised_retention().await?;
