@@ -10,7 +10,7 @@ import pytest
 from harness.follower import Follower
 from harness.nodes import until
 from harness.recoveries import Loss
-from harness.served import STREAM, Served, fails
+from harness.served import Served, fails
 from harness.snapshots import (
     OldCopyOfOne,
     RunningSnapshots,
