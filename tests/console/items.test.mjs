@@ -134,6 +134,9 @@ test("items are edited in place, duplicated, imported and deleted together", asy
     assert.deepEqual(await get("7"), { id: { S: "7" }, price: { N: "1.5" }, zip: { S: "01067" }, note: { S: 'a;"b"' } });
     const ambiguous = Buffer.from("id;count;code;note\n7;12.000;1;Zo\u00eb\n7;12.000;2;Zo\u00eb\n", "latin1");
     await page.locator("input[type=file]").setInputFiles({ name: "teas.csv", mimeType: "text/csv", buffer: ambiguous });
+    await page.getByText("this is not UTF-8").waitFor();
+    await page.getByLabel("Encoding").fill("windows-1252");
+    await page.getByLabel("Encoding").blur();
     await page.getByText("12000 with --decimal comma").waitFor();
     await page.getByLabel("Decimal").fill("comma");
     await page.getByLabel("Decimal").blur();
