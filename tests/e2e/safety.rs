@@ -104,7 +104,8 @@ async fn a_recovered_node_does_not_give_way_to_a_node_that_it_has_left_out() {
     let mut cluster = Cluster::start(3).await;
     expect(&cluster, "table create users --key id:S", 0, "");
     (0..3).for_each(|node| cluster.kill(node));
-    let (data, left_out) = (cluster.nodes[0].data.display().to_string(), cluster.nodes[1].address.clone());
+    let data = cluster.nodes[0].data.display().to_string();
+    let left_out = cluster.nodes[1].address.clone();
     let (status, said) = run_in(cluster.root(), &["recover", "--data", &data, "--yes"]);
     assert!(status.success(), "{said}");
     cluster.nodes[1].start(&[]);

@@ -140,8 +140,8 @@ impl Arguments {
             Error::Invalid(format!("{} is not the data directory of a node that has started", data.display()))
         };
         let options = Options { cluster_secret: identity.ok_or_else(missing)?.secret, ..global.options()? };
-        let has_tls =
-            options.authorities.is_some() || global.endpoint.iter().any(|it| it.starts_with("https://"));
+        let has_tls = options.authorities.is_some()
+            || global.endpoint.iter().any(|endpoint| endpoint.starts_with("https://"));
         let Some(secret) = options.cluster_secret.clone().filter(|_| !has_tls) else {
             return Ok(Client::connect(global.endpoint.clone(), options)?);
         };

@@ -128,11 +128,10 @@ impl Table {
 
     /// Whether an ancestor of a partition keeps expired records for triggers or consumers.
     pub fn has_older_held_records(&self, group: GroupId) -> bool {
-        let mut streams =
-            self.streams.iter().filter(|it| it.shards.get(&group).is_some_and(|it| it.parent.is_some()));
-        streams.any(|stream| {
-            self.ancestors(group)
-                .any(|ancestor| stream.shards.get(&ancestor).is_some_and(|shard| shard.is_held))
+        self.streams.iter().any(|stream| {
+            let has_parent = stream.shards.get(&group).is_some_and(|shard| shard.parent.is_some());
+            let is_held = |ancestor| stream.shards.get(&ancestor).is_some_and(|shard| shard.is_held);
+            has_parent && self.ancestors(group).any(is_held)
         })
     }
 

@@ -446,7 +446,8 @@ impl<'a, 'b> Planner<'a, 'b> {
             self.check_namesake("ResourcePolicy", "replace its policy")?;
         }
         let request = json!({ "ResourceArn": self.found.description.arn, "Policy": policy.to_string() });
-        let (what, operation) = ("set the policy of", "PutResourcePolicy");
+        let what = "set the policy of";
+        let operation = "PutResourcePolicy";
         let kept = denials(policy);
         let loses_denial = self.found.policy.iter().flat_map(denials).any(|denial| !kept.contains(&denial));
         let step = if loses_denial {
