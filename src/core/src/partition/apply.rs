@@ -187,8 +187,13 @@ impl State {
     }
 
     /// Whether checkpoints in a stream are kept here: those of its own shards, and of its ancestors'.
+    ///
+    /// They outlast the last trim of their shard, as its end does. Only the two together show that a reader which the catalog
+    /// does not count as done has missed nothing. A log without eras may have replicas of format 17, which drop them.
     fn keeps_readers(&self, stream_ms: u64) -> bool {
-        self.shard(stream_ms).is_some() || self.birth.is_some_and(|birth| stream_ms <= birth.stream_ms)
+        let is_inherited = self.birth.is_some_and(|birth| stream_ms <= birth.stream_ms);
+        let has_ended = self.shard_ends.iter().any(|(ended_ms, _)| *ended_ms == stream_ms);
+        self.shard(stream_ms).is_some() || is_inherited || (has_ended && !self.eras.is_empty())
     }
 
     /// Whether it is certain that no change from this offset on is trimmed.
@@ -508,7 +513,7 @@ pub fn record_calls(index: u64, entry: Entry, calls: &mut RecentCalls) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::partition::{Change, entry::Encoder};
+    use crate::partition::{Change, Checkpoint, ReaderId, entry::Encoder};
 
     #[test]
     fn the_end_of_a_trimmed_shard_outlasts_the_trims_of_a_later_stream() {
@@ -531,6 +536,31 @@ mod tests {
         state.trim(20, Some(after(19)), None, &mut Checkpoints::default());
         assert!(state.has_finished(100, after(8)));
         assert!(!state.has_finished(100, after(7)));
+    }
+
+    #[test]
+    fn a_checkpoint_outlasts_its_shard_once_all_replicas_agree_on_that() {
+        for has_eras in [false, true] {
+            let shard = ShardState {
+                stream_ms: 100,
+                view_type: StreamViewType::KeysOnly,
+                opened: 1,
+                closed: Some(10),
+                closed_ms: Some(10),
+                rollovers: Vec::new(),
+                since_ms: None,
+            };
+            let mut state = State { shards: vec![shard], ..State::default() };
+            if has_eras {
+                state.eras.begin(EraId { generation: 1, ..EraId::default() }, 1);
+            }
+            let reader = ReaderId { id: 1, stream_ms: 100 };
+            let mut readers = Checkpoints::default();
+            readers.store(reader, Some(Checkpoint { epoch: 1, position: Bytes::new(), number: 0 }));
+            state.trim(10, Some(Offset { index: 8, ordinal: 1 }), None, &mut readers);
+            assert_eq!(state.shards, []);
+            assert_eq!(readers.get(reader).is_some(), has_eras);
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Finishes the closed shards of readers that are stopped, if they have read all records there.
 //!
-//! A trimmed shard takes the checkpoints in it along, so such a reader could no longer show that it has missed nothing. It
-//! would also keep the shard's partition from retiring.
+//! Such a reader would keep the shard's partition from retiring. And once the partition has forgotten the shard, the reader
+//! could no longer show that it has missed nothing.
 
 use std::time::Duration;
 
