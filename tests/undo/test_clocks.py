@@ -154,6 +154,16 @@ def test_a_time_at_which_the_clock_was_still_ahead_is_refused(node):
     assert_is_refused(table, deployed)
 
 
+def test_a_time_is_refused_though_the_clock_was_ahead_for_longer_than_its_leap(node):
+    """The clock is five minutes ahead for eight minutes, with a write every two. So the log has no pause at the correction."""
+    table = Table(node)
+    for real_seconds in range(-500, 0, 120):
+        node.restart_with_clock(AHEAD_SECONDS + real_seconds)
+        table.put("b", n=real_seconds)
+    node.restart_with_clock(0)
+    assert_is_refused(table, shifted(mark(), -150))
+
+
 @pytest.mark.parametrize("offset_seconds", [AHEAD_SECONDS, -AHEAD_SECONDS])
 def test_an_age_is_refused_while_the_clock_of_the_node_differs(node, offset_seconds):
     table = Table(node)

@@ -21,6 +21,8 @@ use crate::node::{
 
 /// At this [scale](Stretch::scale), a read spans about as many entries as a page has records.
 const SCALE_MAX: u8 = 10;
+/// How far back the leap of a clock is sought. Each step is a search in the log.
+const LEAP_STEPS_MAX: u64 = 1000;
 
 /// Asks the leader where a span of time is in its log. Errors: `Trimmed` if all of the shard is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -106,26 +108,46 @@ impl LogOfStream<'_> {
 
     /// A span is noted when the clock is right again, but the changes from while the clock was ahead are misdated, too. Their real
     /// times are not known. So this extends a span back to the last entry before the log's time leapt ahead.
+    ///
+    /// The leap has left a pause in the log that is as long as the span. Steps of half that length cannot miss it. Without such a
+    /// pause, no entry is known to be right.
     async fn extend_to_the_leap(&self, span: MisdatedSpan) -> Result<MisdatedSpan, Error> {
-        let first_misdated = self.locate(Start::Timestamp(span.from_ms + CLOCK_OFFSET_MS_MAX + 1)).await?;
-        if !self.has_beginning && first_misdated == self.locate(Start::TrimHorizon).await? {
-            return Ok(span);
+        let corrected_ms = span.from_ms + CLOCK_OFFSET_MS_MAX + 1;
+        let step_ms = span.until_ms.saturating_sub(corrected_ms) / 2;
+        let oldest = self.locate(Start::TrimHorizon).await?;
+        let mut later = self.locate(Start::Timestamp(corrected_ms + step_ms)).await?;
+        for steps in 0..LEAP_STEPS_MAX {
+            let probe_ms = corrected_ms.saturating_sub(steps * step_ms);
+            let found = self.locate(Start::Timestamp(probe_ms)).await?;
+            if !self.has_beginning && found == oldest {
+                return Ok(MisdatedSpan { from_ms: span.from_ms.min(probe_ms), ..span });
+            }
+            if found == later {
+                let from_ms = self.beginning_of_pause(found, probe_ms).await?;
+                return Ok(MisdatedSpan { from_ms: span.from_ms.min(from_ms), ..span });
+            }
+            later = found;
         }
+        Ok(MisdatedSpan { from_ms: span.from_ms.min(self.stream_ms), ..span })
+    }
+
+    /// The earliest time that leads to `next`, as `within_ms` does.
+    async fn beginning_of_pause(&self, next: Cursor, within_ms: u64) -> Result<u64, Error> {
         // A bisection over times, because the entries may be in the archive. Its first steps are short, so that it reads no more
         // of the past than it needs.
-        let mut low_ms = self.stream_ms;
-        let mut high_ms = span.from_ms;
+        let mut low_ms = self.stream_ms.min(within_ms);
+        let mut high_ms = within_ms;
         let mut step_ms = 1000;
         while low_ms < high_ms {
             let probe_ms = low_ms.midpoint(high_ms).max(high_ms.saturating_sub(step_ms));
-            if self.locate(Start::Timestamp(probe_ms)).await? == first_misdated {
+            if self.locate(Start::Timestamp(probe_ms)).await? == next {
                 high_ms = probe_ms;
                 step_ms = step_ms.saturating_mul(2);
             } else {
                 low_ms = probe_ms + 1;
             }
         }
-        Ok(MisdatedSpan { from_ms: high_ms, ..span })
+        Ok(high_ms.max(self.stream_ms))
     }
 }
 
