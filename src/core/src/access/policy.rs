@@ -106,6 +106,11 @@ impl Policy {
         }
     }
 
+    /// Whether one of its statements is a Deny.
+    pub fn has_denial(&self) -> bool {
+        self.statements.iter().any(|statement| !statement.allows)
+    }
+
     /// The actions that its statements name, as they are written.
     pub fn actions(&self) -> impl Iterator<Item = &str> {
         self.statements.iter().flat_map(|statement| &statement.actions.texts).map(String::as_str)

@@ -47,7 +47,8 @@ pub enum RestoreSource {
 /// What a restore brings besides the items and the indexes.
 #[derive(Default)]
 pub struct Extras {
-    /// The table's resource policy, which DynamoDB leaves behind. A key that it denies could read the new table without it.
+    /// The table's resource policy, which DynamoDB leaves behind. One with a Deny always comes along, because a key that it
+    /// denies could otherwise read the new table.
     pub with_policy: bool,
     /// The stream, time to live, tags, policies and the other settings that DynamoDB leaves behind.
     pub with_settings: bool,
@@ -148,7 +149,7 @@ pub async fn plan(
         ..ServiceRestore::default()
     };
     let policy = take_latest_policy(&caller.node().catalog(), cut.history, &mut definition)
-        .filter(|_| with_policy || with_settings || with_triggers);
+        .filter(|latest| with_policy || with_settings || with_triggers || latest.policy.has_denial());
     if !with_settings && !with_triggers {
         service.notes.extend(definition.note_on_settings());
         let Options { billing, on_demand_throughput, encryption, .. } = definition.options;
