@@ -150,6 +150,8 @@ def test_an_archive_without_a_key_gets_no_secrets(new_site, function, archive):
     assert "lacks its signing secret" in new.run("restore", "--all", "--with-triggers")
     assert keys_of(new) == {}
     assert "without its secrets" in new.run("trigger", "resume", "verify", code=2)
+    new.run("trigger", "update", "verify", "--batch-size", "7")
+    assert "without its secrets" in new.run("trigger", "resume", "verify", code=2)
     new.run("trigger", "update", "verify", "--header", f"Authorization: {HEADER_VALUE}")
     new.run("trigger", "resume", "verify")
     new.sign_up(["ada"])

@@ -75,7 +75,7 @@ pub struct Trigger {
     /// When its table lost changes that the function may have got, ms since 1970, until the user dismisses that. Since format 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_ms: Option<u64>,
-    /// Whether it is from an archive that has left out its secrets, and was not updated since. Since format 18.
+    /// Whether it is from an archive that has left out its secrets, and has got none since. Since format 18.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_secrets: bool,
     /// If it was restored: its ticket for the changes that were still due. Since format 17.
@@ -565,8 +565,9 @@ impl Catalog {
                 if !settings.as_deref().is_none_or(fits) {
                     return Err(Refusal::TriggerChanged(id));
                 }
-                let is_only_switched = enabled.is_some() && target.is_none() && settings.is_none();
-                trigger.lacks_secrets &= is_only_switched;
+                let keeps_secrets =
+                    settings.as_ref().is_none_or(|change| change.to.has_secrets_of(&change.from));
+                trigger.lacks_secrets &= keeps_secrets && target.is_none();
                 if let Some((target, function)) = target {
                     (trigger.target, trigger.function) = (target, function);
                 }

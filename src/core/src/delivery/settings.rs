@@ -184,6 +184,14 @@ impl Settings {
         }
     }
 
+    /// Whether both have the same of all that may be secret, which an archive without a key leaves out.
+    pub fn has_secrets_of(&self, other: &Self) -> bool {
+        self.secret == other.secret
+            && self.headers == other.headers
+            && self.client_certificate == other.client_certificate
+            && self.on_failure == other.on_failure
+    }
+
     /// Whether a record that keeps failing is discarded, for its retries or for its age.
     pub fn has_limit(&self) -> bool {
         self.retries_max.is_some() || self.record_age_ms_max.is_some()

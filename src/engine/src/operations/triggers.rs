@@ -154,7 +154,8 @@ pub async fn change(
     }
     check_complete(target.as_ref().map(|(url, _)| url), &to)?;
     let stays_incomplete = target.is_none()
-        && (has_hidden_parts(&trigger.target) || (trigger.lacks_secrets && to == trigger.settings));
+        && (has_hidden_parts(&trigger.target)
+            || (trigger.lacks_secrets && to.has_secrets_of(&trigger.settings)));
     if enabled == Some(true) && stays_incomplete {
         return Err(Error::Invalid(
             "this trigger was restored without its secrets: give its whole address, its headers, its signing secret or its client \
