@@ -30,6 +30,16 @@ fn write(cluster: &Cluster, name: &str, content: impl AsRef<[u8]>) {
     fs::write(cluster.root().join(name), content).expect("it is written");
 }
 
+/// A template with the table `users`, which has these further properties.
+fn users_template(mut properties: Value) -> String {
+    properties["TableName"] = "users".into();
+    properties["BillingMode"] = "PAY_PER_REQUEST".into();
+    properties["KeySchema"] = json!([{ "AttributeName": "id", "KeyType": "HASH" }]);
+    properties["AttributeDefinitions"] = json!([{ "AttributeName": "id", "AttributeType": "S" }]);
+    json!({ "Resources": { "Users": { "Type": "AWS::DynamoDB::Table", "Properties": properties } } })
+        .to_string()
+}
+
 #[expect(clippy::disallowed_methods, reason = "expiry and undo are about the time of day")]
 fn now_ms() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_millis()
@@ -61,18 +71,15 @@ async fn what_cannot_be_undone_needs_consent() {
 #[tokio::test]
 async fn a_template_takes_no_protection_away_without_consent() {
     let cluster = Cluster::start(1).await;
-    let properties = |is_on: bool| {
-        json!({ "Resources": { "Users": { "Type": "AWS::DynamoDB::Table", "Properties": {
-            "TableName": "users", "BillingMode": "PAY_PER_REQUEST",
-            "KeySchema": [{ "AttributeName": "id", "KeyType": "HASH" }],
-            "AttributeDefinitions": [{ "AttributeName": "id", "AttributeType": "S" }],
+    let template = |is_on: bool| {
+        users_template(json!({
             "DeletionProtectionEnabled": is_on,
             "PointInTimeRecoverySpecification": { "PointInTimeRecoveryEnabled": is_on },
-        }}}})
+        }))
     };
-    write(&cluster, "template.json", properties(true).to_string());
+    write(&cluster, "template.json", template(true));
     expect(&cluster, "apply template.json", 0, "");
-    write(&cluster, "template.json", properties(false).to_string());
+    write(&cluster, "template.json", template(false));
     assert!(expect(&cluster, "apply template.json", 1, "deletion protection").contains("all its history"));
     expect(&cluster, "apply template.json --yes", 0, "turn off point-in-time recovery");
 }
@@ -82,13 +89,12 @@ async fn a_template_takes_no_deny_away_without_consent() {
     let cluster = Cluster::start(1).await;
     let write_template = |denied: &[&str]| {
         let deny = |action| json!({ "Effect": "Deny", "Principal": "*", "Action": action, "Resource": "*" });
-        let template = json!({ "Resources": { "Users": { "Type": "AWS::DynamoDB::Table", "Properties": {
-            "TableName": "users", "BillingMode": "PAY_PER_REQUEST",
-            "KeySchema": [{ "AttributeName": "id", "KeyType": "HASH" }],
-            "AttributeDefinitions": [{ "AttributeName": "id", "AttributeType": "S" }],
-            "ResourcePolicy": { "PolicyDocument": { "Statement": Vec::from_iter(denied.iter().map(deny)) } },
-        }}}});
-        write(&cluster, "template.json", template.to_string());
+        let document = json!({ "Statement": Vec::from_iter(denied.iter().map(deny)) });
+        write(
+            &cluster,
+            "template.json",
+            users_template(json!({ "ResourcePolicy": { "PolicyDocument": document } })),
+        );
     };
     let steps: [(&[&str], _); 3] =
         [(&["dynamodb:Scan"], 0), (&["dynamodb:Scan", "dynamodb:Query"], 0), (&["dynamodb:Query"], 1)];
@@ -97,6 +103,33 @@ async fn a_template_takes_no_deny_away_without_consent() {
         expect(&cluster, "apply template.json", code, "");
     }
     expect(&cluster, "apply template.json --yes", 0, "loses a Deny");
+
+    write(&cluster, "template.json", users_template(json!({})));
+    expect(&cluster, "apply template.json", 1, "loses a Deny");
+    expect(&cluster, "apply template.json --yes", 0, "delete the policy of users");
+    expect(&cluster, "item scan users", 0, "");
+    expect(&cluster, "apply template.json", 0, "Nothing is to be changed");
+}
+
+#[tokio::test]
+async fn a_node_that_applies_a_template_keeps_the_old_time_to_live_if_it_may_not_set_the_new_one() {
+    let mut cluster = with_table().await;
+    expect(&cluster, &format!(r#"item put users {{"id":"a","created":{}}}"#, now_ms() / 1000 - 60), 0, "");
+    expect(&cluster, "table ttl users expires", 0, "");
+    let properties = json!({
+        "TimeToLiveSpecification": { "Enabled": true, "AttributeName": "created" },
+        "PointInTimeRecoverySpecification": { "PointInTimeRecoveryEnabled": true },
+    });
+    write(&cluster, "template.json", users_template(properties));
+    cluster.kill(0);
+    let template = cluster.root().join("template.json").display().to_string();
+    cluster.nodes[0].flags.extend(["--apply".to_owned(), template]);
+    cluster.start_all().await;
+    let describe = |operation| cluster.nodes[0].dynamodb(operation, r#"{"TableName":"users"}"#).1;
+    // This is the last step of the template.
+    let is_applied = || describe("DescribeContinuousBackups").to_string().contains("RecoveryPeriodInDays");
+    until("it is applied", async || is_applied().then_some(())).await;
+    assert_eq!(describe("DescribeTimeToLive")["TimeToLiveDescription"]["AttributeName"], "expires");
 }
 
 #[tokio::test]
@@ -190,6 +223,9 @@ async fn flags_only_narrow_a_key_and_the_last_key_stays() {
     expect(&cluster, &format!("key policy shop --table users {admin}"), 0, "changed");
     expect(&cluster, &format!("key policy shop --table salaries {admin}"), 2, "--replace");
 
+    expect(&cluster, &format!("key policy shop --replace {admin}"), 2, "");
+    expect(&cluster, &format!("item scan salaries {shop}"), 2, "not authorized");
+
     expect(&cluster, &format!("key rotate shop {admin}"), 0, "the old secret works for");
     expect(&cluster, &format!("key rotate shop {admin}"), 1, "still works until");
     expect(&cluster, &format!("key delete admin {admin}"), 1, "may do everything");
@@ -212,9 +248,15 @@ async fn a_restored_table_has_its_policy_and_no_policy_allows_everyone() {
     expect(&cluster, "backup create users", 0, "");
     assert_eq!((put_policy("Allow"), put_policy("Deny")), (400, 200));
     expect(&cluster, "restore --backup users --to copy", 0, "");
-    let (_, found) =
-        cluster.nodes[0].dynamodb("GetResourcePolicy", &json!({ "ResourceArn": arn("copy") }).to_string());
-    assert!(found["Policy"].as_str().is_some_and(|policy| policy.contains(&arn("copy"))), "{found}");
+    let (_, backups) = cluster.nodes[0].dynamodb("ListBackups", "{}");
+    let request =
+        json!({ "BackupArn": backups["BackupSummaries"][0]["BackupArn"], "TargetTableName": "by-api" });
+    assert_eq!(cluster.nodes[0].dynamodb("RestoreTableFromBackup", &request.to_string()).0, 200);
+    for table in ["copy", "by-api"] {
+        let request = json!({ "ResourceArn": arn(table) }).to_string();
+        let (_, found) = cluster.nodes[0].dynamodb("GetResourcePolicy", &request);
+        assert!(found["Policy"].as_str().is_some_and(|policy| policy.contains(&arn(table))), "{found}");
+    }
 }
 
 fn create_encrypted(cluster: &Cluster) -> (u16, Value) {
@@ -235,6 +277,8 @@ async fn encryption_that_is_asked_for_is_there_or_the_request_fails() {
     cluster.nodes[0].flags.push("--encrypted-volume".to_owned());
     cluster.start_all().await;
     assert_eq!(create_encrypted(&cluster).0, 200);
+    expect(&cluster, "backup enable patients", 0, "");
+    expect(&cluster, "backup drill patients", 0, "");
 
     // A shared archive without a key would have the items in the clear.
     let mut exposed = Cluster::start(1).await;

@@ -32,6 +32,10 @@ pub(super) async fn check(
                     "did not {}. {loss} Run `watertable apply` to agree.",
                     step.text
                 )));
+                // A change of the attribute has two steps, and the first alone would leave the table without a time to live.
+                if let Some(table) = step.expiring_table() {
+                    steps.retain(|earlier| earlier.expiring_table() != Some(table));
+                }
                 continue;
             }
         }

@@ -8,6 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const TEMPLATE_TAG: &str = "watertable:template";
 /// On a table: a short hash of the name of each global index that its template had when it was last applied.
 pub(super) const INDEXES_TAG: &str = "watertable:indexes";
+/// On a table: a short hash of the last resource policy that its template had.
+pub(super) const POLICY_TAG: &str = "watertable:policy";
 const NAME_CHARACTERS_MAX: usize = 128;
 
 /// Whose a resource is, as one template sees it.

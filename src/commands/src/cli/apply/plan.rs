@@ -14,7 +14,11 @@ use self::{
     tables::Found,
     triggers::{MAPPINGS, Mapping},
 };
-use super::{Triggers, cluster::Cluster, owner::Owner};
+use super::{
+    Triggers,
+    cluster::Cluster,
+    owner::{Owner, POLICY_TAG},
+};
 use crate::cli::Error;
 
 /// How a template is applied.
@@ -97,6 +101,14 @@ impl Step<'_> {
                     specification["AttributeName"].as_str().filter(|_| specification["Enabled"] != false)?;
                 Some(Risk::Expiry(&table.name, attribute))
             }
+            _ => None,
+        }
+    }
+
+    /// The table whose time to live it turns off or on.
+    pub(super) fn expiring_table(&self) -> Option<&str> {
+        match &self.action {
+            Action::Table(table, "UpdateTimeToLive", _) => Some(&table.name),
             _ => None,
         }
     }
@@ -220,6 +232,7 @@ async fn find(cluster: &Cluster, table: &Table) -> Result<Option<Found>, sdk::Fa
     let tags = cluster.tags(&description).await?;
     let expiry = if table.expiry.is_some() { cluster.expiry(name).await? } else { None };
     let recovery_days = if table.recovery.is_some() { cluster.recovery_days(name).await? } else { None };
-    let policy = if table.policy.is_some() { cluster.policy(&description).await? } else { None };
+    let manages_policy = table.policy.is_some() || tags.contains_key(POLICY_TAG);
+    let policy = if manages_policy { cluster.policy(&description).await? } else { None };
     Ok(Some(Found { description, tags, expiry, recovery_days, policy }))
 }

@@ -9,7 +9,7 @@ use watertable_sdk::table::{Capacities, Definition, Description, Index, ON_DEMAN
 use watertable_template::{Fault, Table, denials};
 
 use super::{Action, Options, Step};
-use crate::cli::apply::owner::{self, INDEXES_TAG, Ownership, TEMPLATE_TAG};
+use crate::cli::apply::owner::{self, INDEXES_TAG, Ownership, POLICY_TAG, TEMPLATE_TAG};
 
 const GLOBAL_INDEXES: &str = "GlobalSecondaryIndexes";
 const VECTOR_INDEXES: &str = "VectorIndexes";
@@ -109,6 +109,10 @@ struct Planner<'a, 'b> {
 
 fn index_hash(name: &str) -> String {
     owner::short_hash(name.as_bytes())
+}
+
+fn policy_hash(policy: &Value) -> String {
+    owner::short_hash(policy.to_string().as_bytes())
 }
 
 /// The wanted capacities that differ from the present ones.
@@ -214,7 +218,8 @@ impl<'a, 'b> Planner<'a, 'b> {
         let names = names.chain(self.wanted.vector_indexes.iter().map(|index| index.index_name.as_str()));
         let own: Vec<String> =
             names.filter(|name| is_new(name) || self.has_made_index(name)).map(index_hash).collect();
-        let tags = [(TEMPLATE_TAG, self.options.owner.0.clone()), (INDEXES_TAG, own.join(" "))];
+        let mut tags = vec![(TEMPLATE_TAG, self.options.owner.0.clone()), (INDEXES_TAG, own.join(" "))];
+        tags.extend(self.table.policy.as_ref().map(|policy| (POLICY_TAG, policy_hash(policy))));
         let changed = tags.iter().filter(|(key, value)| self.found.tag(key).unwrap_or_default() != value);
         let changed: Vec<Value> = changed.map(|(key, value)| json!({ "Key": key, "Value": value })).collect();
         if self.ownership == Ownership::Own && !changed.is_empty() {
@@ -437,18 +442,30 @@ impl<'a, 'b> Planner<'a, 'b> {
         Ok(())
     }
 
+    /// Whether the table's policy is the one that this template has set.
+    fn has_made_policy(&self) -> bool {
+        let present = self.found.policy.as_ref().map(policy_hash);
+        self.ownership == Ownership::Own && present.as_deref() == self.found.tag(POLICY_TAG)
+    }
+
+    /// A policy that the template no longer has is deleted, or else the rights that it gives would stay.
     fn change_policy(&mut self) -> Result<(), Fault> {
-        let Some(policy) = self.table.policy.as_ref().filter(|it| Some(*it) != self.found.policy.as_ref())
-        else {
+        let wanted = self.table.policy.as_ref();
+        if wanted == self.found.policy.as_ref() || (wanted.is_none() && !self.has_made_policy()) {
             return Ok(());
-        };
+        }
         if self.found.policy.is_some() {
             self.check_namesake("ResourcePolicy", "replace its policy")?;
         }
-        let request = json!({ "ResourceArn": self.found.description.arn, "Policy": policy.to_string() });
-        let what = "set the policy of";
-        let operation = "PutResourcePolicy";
-        let kept = denials(policy);
+        let mut request = json!({ "ResourceArn": self.found.description.arn });
+        let (what, operation) = match wanted {
+            Some(policy) => {
+                request["Policy"] = policy.to_string().into();
+                ("set the policy of", "PutResourcePolicy")
+            }
+            None => ("delete the policy of", "DeleteResourcePolicy"),
+        };
+        let kept = wanted.map(denials).unwrap_or_default();
         let loses_denial = self.found.policy.iter().flat_map(denials).any(|denial| !kept.contains(&denial));
         let step = if loses_denial {
             self.destructive_step(
