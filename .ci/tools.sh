@@ -87,6 +87,7 @@ install_languages() {
 has_postgres() { has postgres || compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null; }
 has_nginx() { [[ -x /usr/sbin/nginx && -f /usr/lib/nginx/modules/ngx_stream_module.so ]]; }
 has_haproxy() { [[ -x /usr/sbin/haproxy ]]; }
+has_pgbouncer() { PATH=$PATH:/usr/sbin has pgbouncer; }
 has_nats() { PATH=$PATH:/usr/sbin has nats-server; }
 has_aws_cli_2() { [[ $(PATH=/usr/local/bin:/usr/bin aws --version 2>/dev/null) == aws-cli/2.* ]]; }
 
@@ -94,6 +95,7 @@ has_aws_cli_2() { [[ $(PATH=/usr/local/bin:/usr/bin aws --version 2>/dev/null) =
 install_peers() {
     local missing=()
     has_postgres || missing+=(postgresql)
+    has_pgbouncer || missing+=(pgbouncer)
     has_nats || missing+=(nats-server)
     has chromium || missing+=(chromium)
     has_nginx || missing+=(nginx-light libnginx-mod-stream)
@@ -109,7 +111,7 @@ list_peers() {
     for program in chromium go protoc-gen-go protoc-gen-go-grpc npm weed; do
         if has "$program"; then echo "$program"; fi
     done
-    for program in postgres nats nginx haproxy aws_cli_2; do
+    for program in postgres pgbouncer nats nginx haproxy aws_cli_2; do
         if "has_$program"; then echo "$program"; fi
     done
 }

@@ -113,6 +113,33 @@ class Postgres(Server):
             self.sql(f"INSERT INTO {table} (id, item) VALUES ('{id}', '{json.dumps(item)}')")
 
 
+class PgBouncer(Server):
+    def __init__(self, postgres, mode):
+        self.postgres = postgres
+        self.mode = mode
+
+    def prepare(self):
+        self.url = f"postgres://sink:{PASSWORD}@127.0.0.1:{self.port}/postgres"
+        (self.folder / "users").write_text(f'"sink" "{PASSWORD}"')
+        settings = [
+            "[databases]",
+            f"postgres = host=127.0.0.1 port={self.postgres.port}",
+            "[pgbouncer]",
+            "listen_addr = 127.0.0.1",
+            f"listen_port = {self.port}",
+            "unix_socket_dir =",
+            "auth_type = scram-sha-256",
+            "auth_file = users",
+            f"pool_mode = {self.mode}",
+        ]
+        (self.folder / "pgbouncer.ini").write_text("\n".join(settings))
+        return [program("pgbouncer"), "pgbouncer.ini"]
+
+    def probe(self):
+        with psycopg.connect(self.url, autocommit=True, gssencmode="disable") as connection:
+            return connection.execute("SELECT 1").fetchall()
+
+
 class Nats(Server):
     def prepare(self):
         self.url = f"nats://sink:{PASSWORD}@127.0.0.1:{self.port}"

@@ -4,9 +4,10 @@ import datetime
 import random
 from decimal import Decimal
 
+import pytest
 import trustme
 from conftest import Table
-from harness.destinations import PASSWORD
+from harness.destinations import PASSWORD, PgBouncer, program
 from harness.nodes import until
 from harness.served import new_name
 
@@ -93,3 +94,14 @@ def test_a_clone_of_the_database_has_its_own_consumer(node, postgres):
         postgres.sql(f"CREATE DATABASE {name} TEMPLATE {template}")
         table.sink(server + name)
     assert node.run("consumer", "list", table).count("sink-postgres-") == 2
+
+
+@pytest.mark.skipif(not program("pgbouncer"), reason="pgbouncer is missing")
+def test_a_pool_must_give_the_sink_a_session_of_its_own(node, postgres):
+    table = Table(node, {"id": "a"})
+    with PgBouncer(postgres, "transaction") as pool:
+        assert "session mode" in table.sink(pool, code=2)
+    assert postgres.sql(f"SELECT to_regclass('{table}')") == [(None,)]
+    with PgBouncer(postgres, "session") as pool:
+        table.sink(pool)
+    table.verify(postgres)

@@ -163,6 +163,12 @@ def test_an_omission_is_not_taken_on_trust_in_an_empty_table(node, postgres):
     assert postgres.items(table) == [{"id": "a"}, {"id": "b"}]
 
 
+def test_an_omission_ignores_the_case_of_any_letter(node, postgres):
+    table = Table(node, {"id": "a", "téléphone": "private"}, {"id": "b", "TÉLÉPHONE": "private"})
+    table.sink(postgres, "--omit", "téléphone")
+    assert by_id(postgres.items(table)) == [{"id": "a"}, {"id": "b"}]
+
+
 def test_in_opensearch_the_first_value_does_not_decide_the_type_of_a_field(node, opensearch):
     table = Table(node, {"id": "a", "total": Decimal("30.00"), "note": "2026-01-31"})
     table.sink(opensearch)

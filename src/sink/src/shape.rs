@@ -16,7 +16,10 @@ const NUL: &str = r"\u0000";
 
 /// Letter case does not count: one program that writes `Email` must not undo `--omit email`.
 fn is_omitted(selection: &Selection, name: &AttributeName) -> bool {
-    selection.omitted.iter().any(|omitted| omitted.as_str().eq_ignore_ascii_case(name.as_str()))
+    fn folded(name: &AttributeName) -> impl Iterator<Item = char> {
+        name.as_str().chars().flat_map(char::to_lowercase)
+    }
+    selection.omitted.iter().any(|omitted| folded(omitted).eq(folded(name)))
 }
 
 /// Errors: the options would leave an item without its key.

@@ -5,6 +5,7 @@ mod connection;
 mod curves;
 mod passfile;
 mod passwords;
+mod pools;
 mod sql;
 mod tls;
 mod violations;
@@ -53,6 +54,7 @@ pub(super) struct Postgres<'a> {
 impl<'a> Postgres<'a> {
     pub(super) async fn connect(context: Context<'a>) -> Result<Self, Error> {
         let connection = Connection::open(&context.options.address).await?;
+        pools::refuse_shared_sessions(&connection, &context.options.address).await?;
         connection.client.batch_execute(SET_TIMEOUTS).await?;
         let statements =
             context.tables.iter().map(|table| Statements::new(&connection.schema, table)).collect();

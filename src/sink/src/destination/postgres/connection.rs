@@ -44,8 +44,9 @@ impl Connection {
         let time_limit = CONNECT_TIMEOUT * (1 + config.get_hosts().len() as u32);
         let late = |_| Error::Unavailable(format!("{address} does not answer"));
         let (client, driver) = timeout(time_limit, connect(&mut config, tls)).await.map_err(late)??;
+        // Nothing is prepared, because it is not yet known whether the session is this client's own.
         let row = client
-            .query_one("SELECT current_schema()::text, set_config('TimeZone', 'UTC', false)", &[])
+            .query_typed_one("SELECT current_schema()::text, set_config('TimeZone', 'UTC', false)", &[])
             .await?;
         let missing = || Error::Invalid("the user has no schema: add ?schema=NAME to the URL".to_owned());
         let schema = schema.or(row.try_get(0)?).ok_or_else(missing)?;
