@@ -278,7 +278,9 @@ async fn encryption_that_is_asked_for_is_there_or_the_request_fails() {
     cluster.start_all().await;
     assert_eq!(create_encrypted(&cluster).0, 200);
     expect(&cluster, "backup enable patients", 0, "");
-    expect(&cluster, "backup drill patients", 0, "");
+    let own_archive = cluster.nodes[0].data.join("archive").display().to_string();
+    let (status, said) = run_in(cluster.root(), &["backup", "drill", "patients", "--archive", &own_archive]);
+    assert!(status.success(), "{said}");
 
     // A shared archive without a key would have the items in the clear.
     let mut exposed = Cluster::start(1).await;
