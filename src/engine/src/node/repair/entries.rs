@@ -115,6 +115,13 @@ async fn fetch(node: &Node, wanted: &Unreadable, patches: &mut Patches) -> Resul
     Ok(())
 }
 
+/// Gets an entry that this node's log has but cannot read; `None`: no replica sends it.
+pub(in crate::node) async fn fetch_one(node: &Node, group: GroupId, index: u64) -> Option<Bytes> {
+    let term = node.log().term_of(group, index).ok()??;
+    let fetched = fetch_first(node, &Unreadable { group, term, indexes: index..index + 1 }).await;
+    fetched.into_iter().next().map(|(_, entry)| entry)
+}
+
 /// Gets the first entries of a range from the first replica that has any. This node is asked first: it may still have them in memory.
 async fn fetch_first(node: &Node, wanted: &Unreadable) -> Vec<(Position, Bytes)> {
     let from = wanted.indexes.start;

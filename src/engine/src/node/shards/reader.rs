@@ -22,6 +22,7 @@ use watertable_raft::PartitionState;
 use super::{offload::Offloaded, timeline::timeline_of};
 use crate::node::{
     Error, Node,
+    repair::entries,
     replica::handle::Replica,
     routing::{
         partition::{PartitionRequest, ReadFrom},
@@ -284,24 +285,36 @@ impl Node {
         &self,
         group: GroupId,
         state: PartitionState,
-        index: u64,
+        mut index: u64,
     ) -> Option<Offset> {
         if state.newest_stream_ms == 0 {
             return None;
         }
-        let log = self.shared.log.clone();
-        let search = move || {
-            for index in state.trimmed_ranges(index).flatten().rev() {
-                let (_, payload) = log.read(group, index, index + 1, 1).ok()?.pop()?;
-                if let Ok(entry) = Entry::decode(payload)
-                    && let ordinal @ 1.. = u32::try_from(entry.record_count()).ok()?
-                {
-                    return Some(Offset { index, ordinal });
+        loop {
+            let log = self.shared.log.clone();
+            let state = state.clone();
+            // Errors: the index of an entry that cannot be read.
+            let search = move || {
+                for index in state.trimmed_ranges(index).flatten().rev() {
+                    let read = log.read(group, index, index + 1, 1).unwrap_or_default();
+                    let (_, payload) = read.into_iter().next().ok_or(index)?;
+                    if let Some(end) = end_of_records(index, payload) {
+                        return Ok(end);
+                    }
                 }
+                Ok::<_, u64>(state.trimmed_records_end())
+            };
+            let unreadable = match self.shared.environment.blocking(search).await.ok()? {
+                Ok(end) => return Some(end),
+                Err(unreadable) => unreadable,
+            };
+            // With an unknown end, every reader before the trim would be told of a gap.
+            let payload = entries::fetch_one(self, group, unreadable).await?;
+            if let Some(end) = end_of_records(unreadable, payload) {
+                return Some(end);
             }
-            Some(state.trimmed_records_end())
-        };
-        self.shared.environment.blocking(search).await.ok()?
+            index = unreadable.checked_sub(1)?;
+        }
     }
 
     /// The changes in a partition's log in `from..end`, entry by entry, up to about [`READ_BYTES`].
@@ -357,6 +370,12 @@ impl Node {
             error => Error::unreadable_log(error),
         })
     }
+}
+
+/// The offset after the last record of an entry; `None`: it has no records.
+fn end_of_records(index: u64, payload: Bytes) -> Option<Offset> {
+    let ordinal = u32::try_from(Entry::decode(payload).ok()?.record_count()).ok()?;
+    (ordinal > 0).then_some(Offset { index, ordinal })
 }
 
 /// The state of a partition as a reader sees it.
