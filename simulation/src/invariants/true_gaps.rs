@@ -4,6 +4,7 @@
 //! - A function or a consumer is told of a gap in a shard only if a record of that shard was trimmed before the receiver's stored
 //!   position had passed it. Such a record may have been delivered already: delivery is at least once.
 //! - A consumer is also told of a gap where a later stream begins, because changes between two streams have no records.
+//!   If that stream disappears before a batch has told of this, the consumer's description does.
 //!
 //! `resumed` judges the gaps of programs that follow whole streams.
 
@@ -100,6 +101,7 @@ fn is_true(history: &History, receiver: &Receiver, loss: &Loss) -> bool {
     });
     has_lost
         || matches!(&loss.notice, Notice::Batch(name) if begins_later_stream(streams, receiver, name, loss))
+        || (matches!(loss.notice, Notice::Unnamed) && misses_later_stream(history, receiver, loss))
 }
 
 /// Whether a record was trimmed while the receiver's stored position may have been before it.
@@ -138,6 +140,22 @@ fn begins_later_stream(streams: &[StreamStory], receiver: &Receiver, name: &Shar
     let is_begun =
         first.records.first().is_some_and(|record| was_passed(receiver, (stream, first), record, loss.asked));
     first.parent.is_none() && !is_begun
+}
+
+/// Whether a stream that follows another may have disappeared before a consumer had begun all its first shards.
+fn misses_later_stream(history: &History, receiver: &Receiver, loss: &Loss) -> bool {
+    let later = history.tables[receiver.table].streams.iter().skip(1);
+    later.filter(|stream| history.may_be_gone(stream, loss.told)).any(|stream| {
+        let is_begun = |shard: &ShardStory| {
+            let mut shown = receiver.positions.iter().filter(|position| position.shown < loss.asked);
+            shown.any(|position| position.shard.names(stream, shard) && position.before.is_none())
+                || shard
+                    .records
+                    .first()
+                    .is_some_and(|first| was_passed(receiver, (stream, shard), first, loss.asked))
+        };
+        stream.shards.iter().any(|shard| shard.parent.is_none() && !is_begun(shard))
+    })
 }
 
 #[cfg(test)]
@@ -231,5 +249,16 @@ mod tests {
         };
         passes(check, NAME, &in_second_stream(Notice::Batch));
         fails(check, NAME, &in_second_stream(Notice::Described), "but lost nothing");
+    }
+
+    #[test]
+    fn a_description_tells_of_a_later_stream_that_has_gone_unbegun() {
+        let mut history = told(Notice::Unnamed, 20, 21);
+        history.tables[0].streams.push(StreamStory { arn: "a1".to_owned(), ..stream(BOTH) });
+        fails(check, NAME, &history, "but lost nothing");
+        history.tables[0].streams[1].off = (10, 11);
+        passes(check, NAME, &history);
+        history.receivers[0].positions.push(StoredPosition { shown: 15, shard: name("a1", 0), before: None });
+        fails(check, NAME, &history, "but lost nothing");
     }
 }
