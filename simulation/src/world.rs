@@ -161,7 +161,7 @@ impl World {
     /// Does one step of simulated time, and starts machines whose downtime is over.
     pub fn step(&mut self, marks: &mut Marks) -> turmoil::Result<bool> {
         for number in 0..self.machines.len() {
-            let stopped = machine::lock(&self.machines[number].stopped).clone();
+            let stopped = self.machines[number].stopped.lock().clone();
             if let Some(reason) = stopped {
                 marks.hit(&format!("path: node stopped by itself: {}", kind_of(&reason)));
                 let up_at = self.sim.elapsed() + RESTART;

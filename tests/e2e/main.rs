@@ -30,7 +30,6 @@ mod consumers;
 mod corpus;
 mod default_reads;
 mod demo;
-mod deprecated;
 mod discard;
 mod disk;
 mod docs;

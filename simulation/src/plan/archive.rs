@@ -90,7 +90,7 @@ impl Plan {
     /// Adds an archive to `percent` of all runs. It has random numbers of its own, so the rest of the plan stays the same.
     pub(super) fn with_archive(mut self, percent: u64) -> Self {
         let (mut random, faults_ms) = (Random::new(self.seed, "archive"), self.faults_ms);
-        if !random.percent(percent) || self.upgrades || self.early {
+        if !random.percent(percent) || self.early {
             return self;
         }
         // A full disk costs a long stream its older records.

@@ -79,8 +79,7 @@ impl Plan {
         Self { actors: [plan.actors, actors].concat(), ..plan }.with_upgrade()
     }
 
-    /// In some runs, the nodes are upgraded one after the other. Then the progress of readers moves from the catalog to
-    /// the partitions' logs while they read.
+    /// In some runs, the nodes are upgraded one after the other. Then the format rises while readers read.
     fn with_upgrade(mut self) -> Self {
         self.upgrades = Random::new(self.seed, "upgrade").percent(25);
         if self.upgrades {

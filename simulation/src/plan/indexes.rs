@@ -61,8 +61,7 @@ impl Plan {
     /// This has random numbers of its own, so it does not change the rest of the plan.
     pub(super) fn with_indexes(mut self) -> Self {
         let mut random = Random::new(self.seed, "indexes");
-        // An older version knows no indexes.
-        if self.upgrades || random.percent(40) {
+        if random.percent(40) {
             return self;
         }
         for number in 0..self.tables.len() {

@@ -386,7 +386,7 @@ impl Machine {
     async fn start(&self) -> anyhow::Result<Node> {
         self.files.misread(None);
         let is_old = self.is_old.swap(false, Ordering::Relaxed);
-        let format = if is_old { format::OLDEST } else { format::NEWEST };
+        let format = if is_old { format::SERVED_MIN } else { format::NEWEST };
         let mut settings = Settings { format, ..self.settings.clone() };
         if let Some((_, keys)) = &mut settings.archive.shared {
             *keys = self.archive_keys();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use watertable_core::{
     catalog::{Assignment, Command, MoveCommand, REPLICAS, Reason, SplitCommand},
-    model::{format, id::NodeId},
+    model::id::NodeId,
 };
 use watertable_engine::node::Node;
 
@@ -70,7 +70,7 @@ impl Shuffle {
     fn next_split(&mut self, running: &[Node]) -> Option<Command> {
         let catalog = self.pick(running)?.catalog();
         let tables: Vec<_> = catalog.tables.values().filter(|it| it.deleted_ms.is_none()).collect();
-        let table = self.pick(&tables).filter(|_| catalog.format >= format::SPLITS)?;
+        let table = self.pick(&tables)?;
         let (one, pieces) = (*self.pick(&table.partitions)?, self.random.between(2, 3) as u32);
         let groups = if self.random.percent(20) && table.partitions.len() <= 3 {
             &table.partitions[..]
@@ -91,7 +91,7 @@ impl Shuffle {
         let partitions = catalog.partitions.values().filter(|it| it.replicas.len() == REPLICAS);
         let partitions: Vec<_> =
             partitions.filter(|it| interrupts || it.placement.moving.is_none()).collect();
-        let partition = self.pick(&partitions).filter(|_| catalog.format >= format::MOVES)?;
+        let partition = self.pick(&partitions)?;
         let from = partition.replicas.clone();
         let others: Vec<NodeId> = running.iter().map(|it| it.id()).filter(|it| !from.contains(it)).collect();
         let incoming = from.iter().position(|it| partition.is_incoming(*it));

@@ -2,7 +2,7 @@
 //! `operations`.
 //!
 //! - `error` is the only place that maps errors.
-//! - `json` offers the same operations in JSON, and `deprecated` some of them in the JSON of version 0.1.
+//! - `json` offers the same operations in JSON.
 //! - Items are sent as they are stored: their bytes are spliced into the response (`rpc::item`).
 //! - `server` authenticates each call, and `guard` decides what it may do.
 
@@ -12,7 +12,6 @@ mod backups;
 mod bundles;
 mod cluster;
 mod consumers;
-pub(crate) mod deprecated;
 mod error;
 mod indexes;
 mod items;

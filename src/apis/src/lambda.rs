@@ -337,7 +337,7 @@ impl MappingRequest {
         Ok(echoed)
     }
 
-    fn settings(&self, caller: &Guarded, mut settings: Settings) -> Result<Settings, Exception> {
+    fn settings(&self, mut settings: Settings) -> Result<Settings, Exception> {
         if let Some(name) = self.unread.keys().next() {
             return Err(Exception::invalid(format!("Unsupported parameter for a DynamoDB stream: {name}")));
         }
@@ -383,9 +383,7 @@ impl MappingRequest {
         if let Some(config) = &self.destination_config {
             settings.on_failure = destination(config)?;
         }
-        if keeps_all_parameters(caller) {
-            settings.echoed = self.echoed(settings.echoed)?;
-        }
+        settings.echoed = self.echoed(settings.echoed)?;
         settings.check().map_err(|error| Exception::invalid(error.to_string()))?;
         Ok(settings)
     }
@@ -412,11 +410,6 @@ fn destination(config: &DestinationConfig) -> Result<Option<Destination>, Except
     }
     let Some(text) = of(&config.on_failure).filter(|text| !text.is_empty()) else { return Ok(None) };
     Destination::parse(&text).map(Some).map_err(|error| Exception::invalid(error.to_string()))
-}
-
-/// Whether the catalog takes the parameters that version 0.2 drops. Until then all nodes drop them.
-fn keeps_all_parameters(caller: &Guarded) -> bool {
-    caller.supports(format::TURNS)
 }
 
 /// A function as Lambda names it: by name, partial ARN or ARN, each with or without a version or an alias.
@@ -471,7 +464,7 @@ fn function(caller: &Guarded, name: &str) -> Result<(String, Option<String>), Ex
              (--function-endpoint)"
         )));
     };
-    let arn = function.arn().filter(|_| keeps_all_parameters(caller));
+    let arn = function.arn();
     Ok((function.address(endpoint), Some(arn.unwrap_or_else(|| function.qualified.to_owned()))))
 }
 
@@ -507,7 +500,7 @@ async fn create(caller: &Guarded, request: MappingRequest) -> Result<Value, Exce
         only: Some(stream),
         target,
         function,
-        settings: request.settings(caller, Settings { timeout_ms: TIMEOUT_MS_MAX, ..Settings::default() })?,
+        settings: request.settings(Settings { timeout_ms: TIMEOUT_MS_MAX, ..Settings::default() })?,
         enabled: request.enabled.unwrap_or(true),
         start,
         tags: request.tags.unwrap_or_default(),
@@ -522,7 +515,7 @@ async fn update(caller: &Guarded, id: &str, request: MappingRequest) -> Result<V
         return Err(Exception::invalid("EventSourceArn and StartingPosition cannot be changed"));
     }
     let target = request.function_name.as_deref().map(|name| function(caller, name)).transpose()?;
-    let to = request.settings(caller, trigger.settings.clone())?;
+    let to = request.settings(trigger.settings.clone())?;
     let state = match request.enabled {
         Some(true) if !trigger.enabled => "Enabling",
         Some(false) if trigger.enabled => "Disabling",

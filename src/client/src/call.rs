@@ -287,11 +287,11 @@ impl Client {
     }
 
     fn known_map(&self, table: &TableName) -> Option<Arc<Map>> {
-        self.shared.maps.read().expect("nothing panics while holding it").get(table).cloned()
+        self.shared.maps.read().get(table).cloned()
     }
 
     fn forget(&self, table: &TableName) {
-        self.shared.maps.write().expect("nothing panics while holding it").remove(table);
+        self.shared.maps.write().remove(table);
     }
 
     /// The map of a table. If it is old, one caller renews it while the others use the old one.
@@ -326,7 +326,7 @@ impl Client {
 
     /// Asks one node after another for the map. The caller must hold the lock `refresh`.
     async fn ask_map(&self, table: &TableName) {
-        let denied = self.shared.denied.read().expect("nothing panics while holding it").get(table).copied();
+        let denied = self.shared.denied.read().get(table).copied();
         if denied.is_some_and(|at| at.elapsed() < MAP_LIFE) {
             return;
         }
@@ -341,18 +341,14 @@ impl Client {
             match self.attempt(&node, Method::DESCRIBE_TABLE, request.clone(), None, MAP_WAIT / 2).await {
                 Ok(answer) => {
                     if let Some(map) = self.read_map(answer, asked) {
-                        let mut maps = self.shared.maps.write().expect("nothing panics while holding it");
+                        let mut maps = self.shared.maps.write();
                         maps.insert(table.clone(), Arc::new(map));
                     }
                     return;
                 }
                 Err(failure) if failure.answer.code == tonic::Code::NotFound => return self.forget(table),
                 Err(failure) if failure.answer.code == tonic::Code::PermissionDenied => {
-                    self.shared
-                        .denied
-                        .write()
-                        .expect("nothing panics while holding it")
-                        .insert(table.clone(), asked);
+                    self.shared.denied.write().insert(table.clone(), asked);
                     return self.forget(table);
                 }
                 Err(_) => avoid = Some(node),

@@ -54,9 +54,6 @@ pub use builder::Builder;
 #[doc(hidden)]
 pub use encoded::{EncodedItem, SharedValue, outline_of_item};
 pub use error::{Corrupt, Error};
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use index::Place;
 pub use index::{Expiry, Index, IndexLocation, IndexSchema, Indexes, Projected};
 pub use item::Item;
 pub use key::{HashRange, ItemKey, KeyAttribute, KeySchema, KeyType};

@@ -41,11 +41,11 @@ pub(crate) use lag::is_at_risk;
 pub(crate) use resolver::{Resolver, check_interval};
 pub(crate) use triggers::LOST;
 pub use triggers::TriggerDefinition;
+pub(crate) use triggers::check_filter;
 pub use triggers::failures::{
     FailedRecord, PARTITION_KEY as FAILURES_PARTITION_KEY, SORT_KEY as FAILURES_SORT_KEY,
 };
 pub use triggers::redrive::{RedrivePage, RedriveResult};
-pub(crate) use triggers::{check_filter, require_members};
 
 use watertable_core::{catalog::ConsumerKey, model::id::TriggerId};
 

@@ -72,6 +72,7 @@ mod shards;
 mod stall;
 mod start;
 mod unconfirmed;
+mod upgrade;
 mod usage;
 
 pub use admission::Reservation;

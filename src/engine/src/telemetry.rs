@@ -1,13 +1,11 @@
 //! What a node remembers of its work, for people who look: counts, its recent load, the last calls of functions.
 //!
 //! - All of it is in memory, has a fixed upper size, and is gone after a restart. No decision depends on it.
-//! - Metrics are written in Prometheus' text format (`exposition`), each with the prefix `watertable_`. Those of version 0.1
-//!   are repeated without it (`deprecated`).
+//! - Metrics are written in Prometheus' text format (`exposition`), each with the prefix `watertable_`.
 //!
 //! Deliberately absent: a time series database. Prometheus keeps what is older than some hours.
 
 mod calls;
-mod deprecated;
 mod exposition;
 mod load;
 mod operations;
@@ -15,7 +13,6 @@ mod process;
 
 pub use calls::FunctionCall;
 pub(crate) use calls::FunctionCalls;
-pub use deprecated::with_former_names;
 pub(crate) use exposition::Buckets;
 pub use exposition::{Histogram, gauge, unlabelled};
 pub(crate) use exposition::{counter, duration_gauge};

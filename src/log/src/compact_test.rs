@@ -96,7 +96,7 @@ fn a_copy_that_lacks_a_group_whose_removal_is_refused_is_not_used() {
     let before = observe(&log, G);
     log.remove(G, Box::new(|result| assert!(result.is_err())));
     log.compact(2, Box::new(drop));
-    assert_eq!(super::group::lock(&log.0.shared.compacted).len(), 1);
+    assert_eq!(log.0.shared.compacted.lock().len(), 1);
     disk.fail_sync(disk.syncs());
     log.0.pump();
     assert_eq!(log.stats().compacted, 0);

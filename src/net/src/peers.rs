@@ -5,7 +5,7 @@
 //!   matched by id. Pings on it show which nodes are alive and how far their clocks are apart.
 //! - `serve_messages` is the other end of such a stream.
 //! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
-//! - Between nodes of 0.5 and later, `links` carry the messages and the calls. The streams then carry only pings.
+//! - Where nothing between the nodes is in their way, `links` carry the messages and the calls. The streams then carry only pings.
 //!
 //! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
 //! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
@@ -601,7 +601,8 @@ async fn run_stream(shared: &Arc<Shared>, peer: &Arc<Peer>, address: &str, outbo
                 Ok(permit) => permit.send(unsent.take().expect("the branch has this condition")),
                 Err(_) => return,
             },
-            frame = outbox.next_frame(), if unsent.is_none() => unsent = Some(frame),
+            // Only a ping tells a node before 0.5, which would misread what is in our logs, by its lack of links.
+            frame = outbox.next_frame(), if unsent.is_none() && *peer.accepts_links.borrow() => unsent = Some(frame),
             frame = inbound.message() => match frame {
                 Ok(Some(frame)) => on_frame(shared, peer, frame),
                 Ok(None) | Err(_) => return,
@@ -625,11 +626,8 @@ async fn run_stream(shared: &Arc<Shared>, peer: &Arc<Peer>, address: &str, outbo
 /// Runs the stream for calls until it breaks.
 async fn run_call_stream(peer: &Peer, mut client: NodeClient) {
     let (calls, guard) = Calls::new();
-    let mut inbound = match client.calls(calls.outbound()).await {
-        Ok(response) => response.into_inner(),
-        Err(status) if status.code() == Code::Unimplemented => return std::future::pending().await, // an older version
-        Err(_) => return,
-    };
+    let Ok(response) = client.calls(calls.outbound()).await else { return };
+    let mut inbound = response.into_inner();
     lock(&peer.state).calls = calls;
     while let Ok(Some(responses)) = inbound.message().await {
         guard.on_responses(responses);

@@ -140,9 +140,9 @@ impl Joining {
 }
 
 fn identity(target: &str, response: JoinResponse) -> Result<Identity, String> {
-    if response.format < format::OLDEST.into() {
+    if response.format < format::SERVED_MIN.into() {
         return Err(format!(
-            "{target} runs version 0.1 of Watertable: stop all nodes, and start them with this version. This node is \
+            "{target} runs a version of Watertable before 0.5: stop all nodes, and start them with this version. This node is \
              listed there now; remove it if it will not join"
         ));
     }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use watertable_core::{
-    model::{format, id::GroupId, lookup},
+    model::{id::GroupId, lookup},
     partition::{IndexLocation, Space, all_ranges, collection_bytes, collection_key, stored_item},
 };
 
@@ -27,18 +27,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub struct Judged {
     at: BTreeMap<(usize, GroupId), u64>,
     next: Duration,
-    /// The newest table that existed before the cluster had the format in which collections are measured.
-    last_unmeasured: u64,
 }
 
 impl Judged {
     /// Judges a look, unless the last one was a moment ago.
     pub fn look(&mut self, sight: &Sight<'_>, marks: &mut Marks) -> Result<(), Violation> {
-        for catalog in sight.world.machines.iter().filter_map(|machine| Some(machine.node()?.catalog())) {
-            if catalog.format < format::COLLECTIONS {
-                self.last_unmeasured = self.last_unmeasured.max(catalog.last_table);
-            }
-        }
         let now = sight.world.sim.elapsed();
         if now < self.next {
             return Ok(());
@@ -68,16 +61,11 @@ impl Judged {
                 dump(sight.world, node, (from, to.as_ref()))
             };
             let items = stored(Space::Items)?;
-            if table.0 > self.last_unmeasured {
-                let spaces = ranges.keys().filter(|space| matches!(space, Space::Items | Space::Local(_)));
-                let members = spaces.map(|space| stored(*space)).collect::<Result<Vec<_>, _>>()?;
-                judge_collections(&members, &stored(Space::Collections)?).map_err(|what| {
-                    Violation::new(
-                        NAME,
-                        format!("group {} on {} at {applied}: {what}", member.group, name(node)),
-                    )
-                })?;
-            }
+            let spaces = ranges.keys().filter(|space| matches!(space, Space::Items | Space::Local(_)));
+            let members = spaces.map(|space| stored(*space)).collect::<Result<Vec<_>, _>>()?;
+            judge_collections(&members, &stored(Space::Collections)?).map_err(|what| {
+                Violation::new(NAME, format!("group {} on {} at {applied}: {what}", member.group, name(node)))
+            })?;
             for (index_name, index) in &**all {
                 let IndexLocation::Local(number) = index.place else { continue };
                 let wrong = |what| {

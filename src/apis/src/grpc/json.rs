@@ -154,7 +154,7 @@ impl Json {
 }
 
 /// Refuses a request that is too long.
-pub(super) fn check_length(request: &[u8]) -> Result<(), Error> {
+fn check_length(request: &[u8]) -> Result<(), Error> {
     if request.len() > REQUEST_BYTES_MAX {
         return Err(Error::Invalid(format!("the request is longer than {REQUEST_BYTES_MAX} bytes")));
     }

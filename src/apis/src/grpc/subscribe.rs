@@ -67,11 +67,7 @@ pub(super) async fn subscribe(
     let times = subscriptions::ResolvedTimes::new(caller, &arn, request.resolved_interval_ms)?;
     let opening = v1::SubscribeResponse {
         starts: placed.into_iter().map(position_out).collect(),
-        superseded: trimmed
-            .iter()
-            .filter(|_| subscriptions::infers_ancestors(caller))
-            .map(ToString::to_string)
-            .collect(),
+        superseded: trimmed.iter().map(ToString::to_string).collect(),
         root_shard_ids: roots.iter().map(|root| root.id.to_string()).collect(),
         ..Default::default()
     };
@@ -240,7 +236,7 @@ impl ShardTask {
         for (is_announced, _) in &mut waiting {
             let _ = is_announced.await; // nothing is ever sent
         }
-        let is_superseded = !waiting.is_empty() && subscriptions::infers_ancestors(caller);
+        let is_superseded = !waiting.is_empty();
         let superseded = is_superseded.then(|| self.id.to_string()).into_iter().collect();
         self.send(v1::SubscribeResponse { shard_end: true, superseded, ..response }).await;
         Ok(())

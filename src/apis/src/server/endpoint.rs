@@ -32,7 +32,7 @@ use crate::{
         response::respond,
     },
     dynamodb,
-    grpc::{self, Json, deprecated},
+    grpc::{self, Json},
 };
 
 /// Larger bodies, and all compressed ones, are processed on other threads.
@@ -210,8 +210,7 @@ async fn post(endpoint: &Endpoint, request: Request) -> Response<Body> {
 fn check_target(target: &str) -> Result<(), Fault> {
     let exists = dynamodb::exists(target)
         || grpc::operation(target).is_some()
-        || grpc::streamed_operation(target).is_some()
-        || deprecated::replacement(target).is_some();
+        || grpc::streamed_operation(target).is_some();
     if exists {
         return Ok(());
     }
@@ -226,8 +225,7 @@ async fn execute(endpoint: &Endpoint, parts: &Parts, received: Bytes) -> Result<
     let call = call_of(parts, &received);
     let body = decompress(parts, received)?;
     let target = target(&parts.headers);
-    let operation =
-        deprecated::replacement(target).unwrap_or_else(|| target.rsplit('.').next().unwrap_or_default());
+    let operation = target.rsplit('.').next().unwrap_or_default();
     let caller = endpoint.guard.admit(principal, remote(parts), operation)?.traced_by(&parts.headers);
     let call = call.map(|(call, attempt)| (caller.scope_call_id(call), attempt));
     let result = dynamodb::execute(&caller, target, host(parts), call, &body)
@@ -253,12 +251,8 @@ async fn stream(
 
 /// Executes one of Watertable's own operations.
 async fn execute_own(json: &Json, caller: &Guarded, target: &str, body: &[u8]) -> Result<Vec<u8>, Fault> {
-    match grpc::operation(target) {
-        Some(operation) => Ok(json.call(caller, &operation, body).await?),
-        None => deprecated::call(json, caller, target, body)
-            .await?
-            .ok_or_else(|| Fault::UnknownOperation(target.to_owned())),
-    }
+    let operation = grpc::operation(target).ok_or_else(|| Fault::UnknownOperation(target.to_owned()))?;
+    Ok(json.call(caller, &operation, body).await?)
 }
 
 pub(super) fn target(headers: &HeaderMap) -> &str {

@@ -22,7 +22,7 @@ use watertable_engine::{
     feeds::Feeds,
     guard::Guarded,
     node::Node,
-    telemetry::{gauge, unlabelled, with_former_names},
+    telemetry::{gauge, unlabelled},
 };
 use watertable_wire::rpc::MINORITY_HEADER;
 
@@ -155,7 +155,7 @@ async fn metrics(feeds: &Feeds) -> String {
     ] {
         gauge(&mut out, name, help, &unlabelled(count));
     }
-    with_former_names(&out)
+    out
 }
 
 /// The cluster's health as JSON.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ast::{Condition, Operand, Path, Projection, SetOperand, SetValue, Step, Update};
 use crate::model::{AttributeName, AttributeValue, Number, SharedValue};
 
-/// Most [repeated bytes](Leaves::repeated_bytes) of a request in a cluster whose format has no dictionaries.
+/// Most [repeated bytes](Leaves::repeated_bytes) of a transaction whose digest is taken without a dictionary. Digests are stored.
 pub const REPEATED_BYTES_MAX: usize = 4 << 20;
 /// About what a name or a value takes besides its own bytes. To repeat a shorter one does not count.
 const LEAF_BYTES: usize = 64;

@@ -446,7 +446,7 @@ impl Describer<'_> {
                 "Resume it with `watertable cluster plan --resume`.",
             ));
         }
-        if self.catalog.format >= format::SPLITS && !self.catalog.splits_automatically {
+        if !self.catalog.splits_automatically {
             findings.push(finding(
                 Severity::Note,
                 "Partitions do not split by themselves, and shards do not roll over.",

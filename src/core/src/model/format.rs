@@ -36,42 +36,18 @@ pub const PAIRS: u8 = 18;
 pub const STORED_WINDOWS: u8 = 18;
 /// The first format in which the deletion of any table waits for the transactions that it has committed.
 pub const SETTLED_DELETIONS: u8 = 18;
-/// The first format in which a trigger has a time for outages and a client certificate.
-pub const WEBHOOKS: u8 = 17;
 /// The first format in which the archive has triggers, consumers and access keys, and a restore can bring them back.
 pub const SERVICE: u8 = 17;
-/// The first format in which a trigger can begin with a copy of its table.
-pub const TRIGGER_COPIES: u8 = 17;
-/// The first format in which a change can name its writer.
-pub const WRITERS: u8 = 17;
 /// The first format in which event ids are salted, and the catalog knows where recoveries have forked the logs.
 pub const TIMELINES: u8 = 17;
-/// The first format in which a transaction's acknowledgement can name the position before its batch.
-pub const SEQUENTIAL_ACKNOWLEDGEMENTS: u8 = 17;
 /// The first format in which the catalog learns where each stream's records ended in a partition that was split.
 pub const SHARD_ENDS: u8 = 17;
-/// Item stores may have holes, replicas compare digests of their items, and damaged global indexes are rebuilt.
-pub const REPAIRS: u8 = 17;
-/// The first format in which a node tells another that the archive lacks records of a stream.
-pub const MISSING_RECORDS: u8 = 17;
-/// The first format in which a partition logs that its log's time is ahead of the clock.
-pub const MISDATED_SPANS: u8 = 17;
-/// The first format in which a sink reports its state to the catalog.
-pub const SINK_REPORTS: u8 = 17;
-/// The first format in which a node tells the others that it reads a global index.
-pub const INDEX_READS: u8 = 17;
-/// The first format with vector indexes.
-pub const VECTORS: u8 = 17;
-/// The first format with compressed log entries.
-pub const COMPRESSION: u8 = 16;
 /// The first format in which the archive keeps bases less than a day apart, if its period is short.
 pub const BASE_SPACING: u8 = 16;
 /// The first format in which a recovered catalog takes terms and the ends of streams from the partitions.
 pub const RECOVERED_REPORTS: u8 = 16;
 /// The first format in which the recovery of one partition repeats its split.
 pub const RECOVERED_SPLITS: u8 = 16;
-/// The first format in which partitions log the deletion of their table.
-pub const LOGGED_DELETIONS: u8 = 16;
 /// The first format with searches of streams, and conditions on whole items.
 pub const UNDO: u8 = 15;
 /// The first format with resolved times, exclusive members of consumers, and triggers' headers and plain records.
@@ -82,23 +58,17 @@ pub const AUDITS: u8 = 13;
 /// The first format in which a table's retention changes, and the catalog knows what readers have lost and where the changes
 /// of retired partitions ended.
 pub const GAPS: u8 = 12;
-/// The first format with the archive: backups, restores, exports, imports, and streams that reach back.
-pub const ARCHIVE: u8 = 11;
 /// The first format in which partitions split, shards roll over, and decisions are stored by their home item.
 pub const SPLITS: u8 = 10;
 /// The first format in which the planner moves replicas, and nodes delete those that have moved.
 pub const MOVES: u8 = 9;
 /// The first format in which the catalog knows which streams keep the sequence numbers of version 0.1.
 pub const NUMBERING: u8 = 8;
-/// The first format in which a message between nodes may have a dictionary of the names and values in its expressions.
-pub const DICTIONARIES: u8 = 8;
 /// The first format in which a trigger has a limit of calls at once, keeps all parameters of Lambda's API, and claims a
 /// shard only once.
 pub const TURNS: u8 = 8;
 /// The first format with policies, audit events and the rotation of secrets.
 pub const ACCESS: u8 = 7;
-/// The first format in which item collections are measured.
-pub const COLLECTIONS: u8 = 7;
 /// The first format in which transactions may acknowledge records.
 pub const ACKNOWLEDGEMENTS: u8 = 6;
 /// The first format with transactions.
@@ -107,8 +77,10 @@ pub const TRANSACTIONS: u8 = 5;
 pub const INDEXES: u8 = 4;
 /// The first format in which the partitions' logs store the progress of readers. Before, only the catalog stored it.
 pub const PROGRESS: u8 = 3;
-/// The oldest format with this encoding, of version 0.2. Nodes that do not know it cannot be in a cluster with nodes
-/// that do.
+/// The format of version 0.5. A node talks to no other that knows less, and serves only once its cluster has it. The older formats
+/// above are named only where stored commands and entries are applied by the rules of their time.
+pub const SERVED_MIN: u8 = 17;
+/// The oldest format with this encoding.
 pub const OLDEST: u8 = 2;
 /// How deep MessagePack values may nest. A condition may have hundreds of operators, each inside the next.
 const DEPTH_MAX: usize = 8192;

@@ -60,10 +60,6 @@ impl Timeline {
 )]
 pub struct TransactionId(pub u128);
 
-#[doc(hidden)]
-#[deprecated = "use `TransactionInfo`"]
-pub type Together = TransactionInfo;
-
 /// What a restored trigger or consumer shows in order to see the changes that were still due for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DueTicket {

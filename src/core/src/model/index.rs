@@ -88,10 +88,6 @@ pub struct Index {
     pub schema: IndexSchema,
 }
 
-#[doc(hidden)]
-#[deprecated = "use `IndexLocation`"]
-pub type Place = IndexLocation;
-
 /// Where the entries of an index are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IndexLocation {

@@ -26,8 +26,6 @@ pub const DECISION_RETENTION_MS: u64 = 10 * 60 * 1000;
 /// Where a partition has its decisions. Before format 10, all had its first hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecisionKeys {
-    /// New ones get the first hash. Another leader may know a newer format, and have stored some by their items.
-    Former,
     /// New ones are stored by their items, and older ones may have the first hash.
     Mixed,
     /// All are stored by their items.
@@ -175,7 +173,6 @@ pub(super) fn decision_key(
     context: StepContext<'_>,
 ) -> Result<Bytes, Corrupt> {
     let (table, hash) = table_and_hash(home).ok_or(corrupt())?;
-    let hash = if context.decision_keys == DecisionKeys::Former { context.first_hash } else { hash };
     Ok(key(table, hash, id, context, 0))
 }
 

@@ -76,9 +76,7 @@ pub(super) async fn upload(
 async fn empty_log(Upload { node, replica, start, .. }: &Upload<'_>) -> Archived {
     let after = node.archive_start(replica, *start);
     // The entries before a child's log are in its parent's chunks.
-    let lacks_earlier_entries = !start.is_inherited && node.catalog().format >= format::SERVICE;
-    let earlier_records_end =
-        if lacks_earlier_entries { node.changes_end(replica, after).await } else { None };
+    let earlier_records_end = if start.is_inherited { None } else { node.changes_end(replica, after).await };
     Archived {
         start: after,
         is_root: !start.is_inherited,
@@ -96,10 +94,7 @@ async fn empty_log(Upload { node, replica, start, .. }: &Upload<'_>) -> Archived
 async fn repeat_checkpoints(Upload { node, replica, start, repeated, .. }: &Upload<'_>) {
     let repeated = || repeated.lock().unwrap_or_else(PoisonError::into_inner);
     let log = (start.id, replica.group.id());
-    if node.catalog().format < format::SERVICE
-        || repeated().contains(&log)
-        || replica.state.borrow().is_split()
-    {
+    if repeated().contains(&log) || replica.state.borrow().is_split() {
         return;
     }
     let stored = replica.readers.borrow().clone();
@@ -189,7 +184,6 @@ impl Source for LocalLog<'_> {
         let log = self.node.log().clone();
         let Self { group, last, .. } = *self;
         let from = request.cursor.map_or(0, |cursor| cursor.index);
-        let keeps_checkpoints = self.node.catalog().format >= format::SERVICE;
         let read = self.node.environment().blocking(move || {
             let entries = log.read(group, from, last + 1, READ_BYTES)?;
             let next = entries.last().map(|(at, _)| Cursor { index: at.index + 1, ordinal: 0 });
@@ -197,7 +191,7 @@ impl Source for LocalLog<'_> {
                 mark: None,
                 records: entries
                     .into_iter()
-                    .filter_map(|(at, payload)| archived(at.index, payload, keeps_checkpoints))
+                    .filter_map(|(at, payload)| archived(at.index, payload))
                     .collect(),
                 next,
             })
@@ -212,11 +206,10 @@ impl Source for LocalLog<'_> {
 }
 
 /// `None`: the archive does not keep the entry. With the checkpoints, a restore knows how far each reader was at its moment.
-fn archived(index: u64, payload: Bytes, keeps_checkpoints: bool) -> Option<ChangeEntry> {
+fn archived(index: u64, payload: Bytes) -> Option<ChangeEntry> {
     // A chunk is compressed as a whole, and its size limits the memory of its readers.
     let payload = entry::decompress(payload.clone()).unwrap_or(payload);
-    let is_kept =
-        |entry: Entry| entry.record_count() > 0 || (keeps_checkpoints && !entry.checkpoints().is_empty());
+    let is_kept = |entry: Entry| entry.record_count() > 0 || !entry.checkpoints().is_empty();
     // One that does not decode is kept: a restore then fails, and does not skip it.
     let stamp_ms =
         entry::time_of(&payload).filter(|_| Entry::decode(payload.clone()).map_or(true, is_kept))?;

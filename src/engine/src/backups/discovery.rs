@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use watertable_archive::read_manifest;
-use watertable_core::{
-    catalog::archive::{ArchiveCommand, ManifestKind},
-    model::format,
-};
+use watertable_core::catalog::archive::{ArchiveCommand, ManifestKind};
 use watertable_objects as objects;
 
 use crate::node::{Discovery, Error, Node};
@@ -38,7 +35,7 @@ pub(crate) async fn discover(node: &Node, again: bool) -> Result<Discovery, Erro
 async fn read_folders(node: &Node) -> Result<Discovery, Error> {
     let catalog = node.catalog();
     let mut discovery = Discovery { folder: catalog.archive.folder.clone(), unreadable: BTreeMap::new() };
-    let (Ok(store), true) = (node.archive_store(), catalog.format >= format::ARCHIVE) else {
+    let Ok(store) = node.archive_store() else {
         return Ok(discovery);
     };
     let failed = |error: objects::Error| Error::unavailable(format!("the archive cannot be read: {error}"));

@@ -4,7 +4,6 @@
 //! some version is never needed again.
 
 use tokio::{sync::watch, time::sleep};
-use watertable_core::model::format;
 
 use super::{
     RETRY_DELAY, audits, checks, enrollment, jobs, landmarks, manifests, merger, settings, tidy, timing,
@@ -17,8 +16,8 @@ pub(super) async fn run(node: Node) {
         let term = leadership.led_term();
         let ended = async { while leadership.led_term() == term && leadership.changed().await {} };
         let published = watch::Sender::new(None);
-        let work = async {
-            while node.catalog().format < format::ARCHIVE || node.catch_up().await.is_err() {
+        let work = Box::pin(async {
+            while node.catch_up().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
             tokio::join!(
@@ -26,9 +25,14 @@ pub(super) async fn run(node: Node) {
                 manifests::run(&node, &published),
                 tidy::run(&node, &published),
                 jobs::run(&node),
-                Box::pin(run_audited(&node)),
+                audits::run(&node),
+                checks::run(&node),
+                merger::run(&node),
+                landmarks::run(&node),
+                settings::run(&node),
+                enrollment::run(&node),
             );
-        };
+        });
         tokio::select! {
             () = ended => {}
             () = work, if term.is_some() => {}
@@ -37,19 +41,5 @@ pub(super) async fn run(node: Node) {
         if leadership.led_term() == term {
             return; // the catalog has stopped
         }
-    }
-}
-
-/// The loops that need the format with audits.
-async fn run_audited(node: &Node) {
-    if node.watch_catalog().wait_for(|catalog| catalog.format >= format::AUDITS).await.is_ok() {
-        tokio::join!(
-            audits::run(node),
-            checks::run(node),
-            merger::run(node),
-            landmarks::run(node),
-            settings::run(node),
-            enrollment::run(node),
-        );
     }
 }

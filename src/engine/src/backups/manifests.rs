@@ -103,17 +103,15 @@ async fn is_lost(node: &Node, folder: &str, written: Digests) -> Result<bool, Er
     Ok(false)
 }
 
-/// The contents of the manifests, in the order of [`manifest_paths`]; `None`: the cluster's format does not have it.
+/// The contents of the manifests, in the order of [`manifest_paths`].
 ///
 /// `is_exposed`: whether the store is outside the data directory, and has no key.
-fn contents(catalog: &Catalog, is_exposed: bool) -> [Option<Vec<u8>>; 3] {
+fn contents(catalog: &Catalog, is_exposed: bool) -> [Vec<u8>; 3] {
     let archive = &catalog.archive;
     let [tables, backups] =
         ManifestKind::ALL.map(|kind| format::encode(&archive.manifest(&archive.folder, kind)));
-    let service = (catalog.format >= format::SERVICE).then(|| catalog.service());
-    let service =
-        service.map(|service| format::encode(&if is_exposed { service.without_secrets() } else { service }));
-    [service, Some(tables), Some(backups)]
+    let service = if is_exposed { catalog.service().without_secrets() } else { catalog.service() };
+    [format::encode(&service), tables, backups]
 }
 
 async fn write_manifests(node: &Node, catalog: &Arc<Catalog>, written: &mut Digests) -> Result<(), Error> {
@@ -134,7 +132,6 @@ async fn write_manifests(node: &Node, catalog: &Arc<Catalog>, written: &mut Dige
     let contents = encode.await.map_err(|error| Error::Unavailable(error.to_string()))?;
     for ((folder, content), written) in manifest_paths(&archive.folder).into_iter().zip(contents).zip(written)
     {
-        let Some(content) = content else { continue };
         let digest = Some(xxh3_128(&content));
         if digest != *written {
             store.put(&format!("{folder}/{:020}", archive.version), content.into()).await?;

@@ -7,8 +7,8 @@ use std::{
 };
 
 use watertable_core::{
-    catalog::{Catalog, Command, Partition, REPLICAS, SplitCommand},
-    model::{format, id::NodeId},
+    catalog::{Catalog, Command, REPLICAS, SplitCommand},
+    model::id::NodeId,
     planner::{NodeState, successor_of},
 };
 use watertable_raft::Status;
@@ -66,8 +66,8 @@ async fn maintain(node: &Node, states: &BTreeMap<NodeId, NodeState>) {
         None => {}
     }
     leaving::remove_predecessor(node, &predecessors, &status.voters).await;
-    let is_moving = leaving::step(node).await;
-    reconcile_catalog(node, &catalog, is_moving).await;
+    leaving::step(node).await;
+    reconcile_catalog(node, &catalog).await;
 }
 
 /// The next change to the catalog's group, led by `me`: every node is a member, and some are
@@ -118,16 +118,9 @@ fn add_learners(status: &Status, nodes: &BTreeSet<NodeId>, me: NodeId) -> Option
     (!unknown.is_empty()).then_some(MembershipChange::AddLearners(unknown))
 }
 
-/// Deletes expired streams and split partitions, and adds missing replicas while there is no planner. `is_moving`: replicas are moving off a
-/// leaving node.
-async fn reconcile_catalog(node: &Node, catalog: &Catalog, is_moving: bool) {
+/// Deletes expired streams and split partitions.
+async fn reconcile_catalog(node: &Node, catalog: &Catalog) {
     let dead = node.dead_nodes();
-    let lacks_replicas = |it: &Partition| catalog.wanted_size(it, &dead) > it.replicas.len();
-    let needs_replicas =
-        catalog.format < format::MOVES && !is_moving && catalog.partitions.values().any(lacks_replicas);
-    if needs_replicas && let Err(error) = node.command(Command::Replicate).await {
-        tracing::debug!(%error, "could not add replicas; retrying");
-    }
     let now_ms = node.certain_ms();
     if catalog.needs_reaping(now_ms)
         && let Err(error) = node.command(Command::Reap { now_ms }).await

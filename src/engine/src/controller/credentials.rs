@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 
 use watertable_core::{
     catalog::{AccessCommand, Command, Rotation},
-    model::{format, id::TriggerId},
+    model::id::TriggerId,
 };
 use watertable_net::tls::{Certificate, CertificateSource, OutOfDate, Tls, Validity, new_authority};
 use watertable_runtime::write_bytes;
@@ -153,10 +153,7 @@ async fn refresh(node: &Node, tls: &Tls, issued_ms: &mut Option<u64>) -> io::Res
         }
         CertificateSource::Own if issued_ms.is_some_and(|ms| ms.abs_diff(now_ms) < RENEW_MS) => {}
         CertificateSource::Own => {
-            node.watch_catalog()
-                .wait_for(|catalog| catalog.format >= format::ACCESS)
-                .await
-                .map_err(io::Error::other)?;
+            node.ready().await;
             if node.catalog().authority.is_none() {
                 let new = new_authority(format!("Watertable {:08x}", node.random() >> 32))
                     .map_err(io::Error::other)?;

@@ -4,12 +4,9 @@
 use std::collections::BTreeSet;
 
 use watertable_core::{
-    catalog::{Command, MOVES_MAX, MemberCommand},
+    catalog::{Command, MemberCommand},
     health::GroupHealth,
-    model::{
-        format,
-        id::{GroupId, NodeId},
-    },
+    model::id::{GroupId, NodeId},
 };
 use watertable_raft::Status;
 
@@ -35,55 +32,36 @@ pub(super) async fn remove_predecessor(
     }
 }
 
-/// Takes the next step of a removal. Returns `false` if no node is leaving, or none can leave now.
-pub(super) async fn step(node: &Node) -> bool {
+/// Takes the next step of a removal, if a node is leaving.
+pub(super) async fn step(node: &Node) {
     let catalog = node.catalog();
-    let Some(leaving) = catalog.leaving.first().copied() else { return false };
+    let Some(leaving) = catalog.leaving.first().copied() else { return };
     if let Err(reason) = catalog.check_removal(leaving, &node.dead_nodes()) {
-        tracing::debug!(node = leaving.0, %reason, "a node cannot leave now");
-        return false;
+        return tracing::debug!(node = leaving.0, %reason, "a node cannot leave now");
     }
-    if catalog.format >= format::MOVES && catalog.replicas_on(leaving) > 0 {
-        return true;
+    if catalog.replicas_on(leaving) > 0 {
+        return;
     }
-    let health = node.health(true).await;
-    let status = node.catalog_group().status();
-    let is_moving = |group: &&GroupHealth| {
-        let partition = catalog.partitions.get(&group.group);
-        partition.is_some_and(|it| it.replicas.iter().copied().collect::<BTreeSet<_>>() != group.voters)
-    };
-    let moving = health.groups.iter().filter(is_moving).count();
     // While a partition has no leader though it could have one, the leaving node may hold its only complete replica.
     let is_needed = |group: &GroupHealth| {
         let awaits_election = group.leader.is_none() && (group.is_writable() || !group.lost.is_empty());
         group.group != GroupId::CATALOG && (awaits_election || group.voters.contains(&leaving))
     };
-    let command = if catalog.replicas_on(leaving) > 0 {
-        if moving >= MOVES_MAX {
-            return true;
-        }
-        MemberCommand::Relocate
-    } else if health.groups.iter().any(is_needed) {
-        return true;
-    } else if leaving == node.id()
-        || status.voters.contains(&leaving)
-        || status.matched.contains_key(&leaving)
-    {
+    if node.health(true).await.groups.iter().any(is_needed) {
+        return;
+    }
+    let status = node.catalog_group().status();
+    if leaving == node.id() || status.voters.contains(&leaving) || status.matched.contains_key(&leaving) {
         let is_present = |other: NodeId| node.peers().is_alive(other) && catalog.nodes.contains_key(&other);
         if let Some(change) = next_change(&status, leaving, node.id(), is_present) {
             change_membership(node.catalog_group(), change).await;
         }
-        return true;
-    } else {
-        MemberCommand::Forget { node: leaving }
-    };
-    let is_last = matches!(command, MemberCommand::Forget { .. });
-    match node.command(Command::Member(command)).await {
-        Ok(_) if is_last => tracing::info!(node = leaving.0, "a node has left the cluster"),
-        Ok(_) => {}
+        return;
+    }
+    match node.command(Command::Member(MemberCommand::Forget { node: leaving })).await {
+        Ok(_) => tracing::info!(node = leaving.0, "a node has left the cluster"),
         Err(error) => tracing::debug!(%error, "could not remove a node yet; retrying"),
     }
-    true
 }
 
 /// The next change that removes a node from the catalog's group; `None` if none is possible now.

@@ -27,7 +27,7 @@ pub(super) async fn run(node: Node, heartbeat: Duration) {
         let catalog = node.catalog();
         let extra = catalog.partitions.len() * if is_idle { 10 } else { 1 } / PARTITIONS_PER_HEARTBEAT;
         let is_alone = catalog.nodes.len() == 1;
-        let is_planned = catalog.format >= format::MOVES && (!is_alone || catalog.splits_automatically);
+        let is_planned = !is_alone || catalog.splits_automatically;
         let extra = extra + if is_alone { ALONE_HEARTBEATS } else { 0 };
         drop(catalog);
         tokio::time::sleep(heartbeat * (PAUSE_HEARTBEATS + extra) as u32).await;

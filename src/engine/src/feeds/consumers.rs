@@ -41,7 +41,7 @@ use self::{
 use super::{
     Error, Feeds, Lag, check_interval, is_at_risk, lock,
     progress::{checkpoint_holder, consumer_reader, decode_position},
-    triggers::{Placement, check_filter, find_streams, require_members},
+    triggers::{Placement, check_filter, find_streams},
 };
 use crate::node::{LOOKUPS_MAX, Marks, ReadTimeline};
 
@@ -161,7 +161,7 @@ impl Feeds {
     pub(crate) async fn delete_consumer(&self, table: &TableName, name: &str) -> Result<(), Error> {
         self.node.catch_up().await?; // the table may just have been replaced by another one of its name
         let (_, table) = self.consumer(table, name).await?;
-        let now_ms = (self.node.catalog().format >= format::SERVICE).then(|| self.node.now_ms());
+        let now_ms = Some(self.node.now_ms());
         let delete = ConsumerCommand::Delete { key: (table.id, name.to_owned()), now_ms };
         self.node.command(Command::Consumer(delete)).await.map(drop)
     }
@@ -206,7 +206,6 @@ impl Feeds {
             )));
         }
         self.node.catch_up().await?;
-        self.node.require_format(format::SINK_REPORTS, "reports of sinks")?;
         let (consumer, table) = self.consumer(table, name).await?;
         if consumer.sink.as_ref() == Some(&report) {
             return Ok(());
@@ -223,10 +222,6 @@ impl Feeds {
         count: Option<u64>,
     ) -> Result<Option<u64>, Error> {
         self.node.catch_up().await?;
-        if self.node.catalog().format < format::SINK_REPORTS {
-            // Sinks must go on during an upgrade, although nothing can be stored yet.
-            return Ok(None);
-        }
         let (consumer, table) = self.consumer(table, name).await?;
         let stored = consumer.sink_retry_count;
         if let Some(count) = count.filter(|count| Some(*count) > stored) {
@@ -288,9 +283,6 @@ impl Feeds {
             let why = format!("a consumer's name has 1 to {CONSUMER_NAME_BYTES_MAX} bytes");
             return Err(Error::Invalid(why));
         }
-        if options.transactions {
-            self.require_acknowledgements()?;
-        }
         let is_sequential = options.delivery == Delivery::Sequential;
         if is_sequential && options.credit == 0 {
             return Err(Error::Invalid(
@@ -300,15 +292,7 @@ impl Feeds {
         if options.until_idle && !is_sequential {
             return Err(Error::Invalid("until_idle needs the delivery SEQUENTIAL".to_owned()));
         }
-        if is_sequential && options.transactions {
-            self.node
-                .require_format(format::SEQUENTIAL_ACKNOWLEDGEMENTS, "handlers that return transactions")?;
-        }
-        if options.is_exclusive {
-            self.node.require_format(format::RESOLVED, "exclusive members of consumers")?;
-        }
-        require_members(&self.node, &options.filter)?;
-        let interval = check_interval(&self.node, options.resolved_interval_ms)?;
+        let interval = check_interval(options.resolved_interval_ms)?;
         if self.node.is_sidelined(self.node.id()) {
             // The member would soon be removed, after it has taken shards from the others.
             return Err(Error::unavailable("this node's disk hangs or is slow: use another node"));

@@ -11,7 +11,7 @@ use watertable_core::{
         Catalog, Command, Consumer, ConsumerCommand, ConsumerKey, ShardKey, ShardPosition, Table, Trigger,
         TriggerCommand,
     },
-    model::{TableName, format, id::TableId},
+    model::{TableName, id::TableId},
     partition::DueTicket,
     stream::{Cursor, StreamArn},
 };
@@ -40,7 +40,7 @@ pub(super) async fn run(feeds: Feeds) {
     loop {
         tokio::time::sleep(TICK).await;
         let catalog = feeds.node.catalog();
-        if !feeds.node.leads_catalog() || catalog.format < format::GAPS {
+        if !feeds.node.leads_catalog() {
             continue;
         }
         let now_ms = (feeds.node.environment().monotonic)();
@@ -78,7 +78,7 @@ impl Feeds {
             // A finished shard makes the next ones readable, so there may be several rounds.
             while self.node.catch_up().await.is_ok() {
                 let catalog = self.node.catalog();
-                let table = catalog.table(table).filter(|_| catalog.format >= format::GAPS);
+                let table = catalog.table(table);
                 if !self.finish_readers(&catalog, |id| table.filter(|table| table.id == id)).await {
                     break;
                 }

@@ -149,8 +149,7 @@ impl Feeds {
     /// Stores the progress of consumers in a partition's log. Shards read to their end are reported to the catalog,
     /// which then assigns the shards after them.
     async fn store_reports(&self, group: GroupId, reports: &Reports) -> Result<(), Error> {
-        let in_logs = self.node.logs_store_checkpoints();
-        let is_for_log = |report: &ConsumerProgress| in_logs && !report.position.is_done();
+        let is_for_log = |report: &ConsumerProgress| !report.position.is_done();
         let ended: Vec<_> = reports.values().filter(|it| !is_for_log(it)).cloned().collect();
         if !ended.is_empty() {
             self.node.command(Command::Consumer(ConsumerCommand::Progress(ended))).await?;

@@ -6,7 +6,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use tokio::time::{Instant, sleep_until};
 use watertable_core::{
     catalog::{ShardKey, Table},
-    model::{format, id::GroupId},
+    model::id::GroupId,
     stream::{Coverage, Cursor, Frontier},
 };
 use watertable_runtime::finished;
@@ -19,7 +19,7 @@ const INTERVAL_MS: RangeInclusive<u32> = 50..=3_600_000;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Checks the interval that a reader has asked for; 0: it wants no resolved times.
-pub(crate) fn check_interval(node: &Node, interval_ms: u32) -> Result<Option<Duration>, Error> {
+pub(crate) fn check_interval(interval_ms: u32) -> Result<Option<Duration>, Error> {
     if interval_ms == 0 {
         return Ok(None);
     }
@@ -29,7 +29,6 @@ pub(crate) fn check_interval(node: &Node, interval_ms: u32) -> Result<Option<Dur
             "the interval of resolved times must be from {min} to {max} ms, not {interval_ms}"
         )));
     }
-    node.require_format(format::RESOLVED, "resolved times")?;
     Ok(Some(Duration::from_millis(interval_ms.into())))
 }
 

@@ -134,12 +134,9 @@ impl Feeds {
     pub(crate) async fn load_progress(&self, mut trigger: Trigger) -> (Trigger, BTreeSet<ShardKey>) {
         let mut outdated = BTreeSet::new();
         let catalog = self.node.catalog();
-        let shards: Vec<ShardKey> = match catalog.tables.get(&trigger.table) {
-            Some(table) if self.node.logs_store_checkpoints() => {
-                trigger.streams.shards(table).filter(|shard| !trigger.is_done(*shard)).collect()
-            }
-            Some(_) | None => return (trigger, outdated),
-        };
+        let Some(table) = catalog.tables.get(&trigger.table) else { return (trigger, outdated) };
+        let shards: Vec<ShardKey> =
+            trigger.streams.shards(table).filter(|shard| !trigger.is_done(*shard)).collect();
         let (id, catalog) = (trigger.id, &catalog);
         let requests = shards.into_iter().map(|shard| async move {
             (shard, self.node.load_trigger_checkpoint(shard.group, trigger_reader(catalog, id, shard)).await)
@@ -173,7 +170,7 @@ impl Feeds {
             self.node.look_up(|catalog| find_streams(catalog, &table, only.as_ref())).await?;
         self.check_settings(&settings, Some(view_type))?;
         self.check_destination(&settings, &table, streams.last_ms().is_some())?;
-        self.check_start(start, &settings)?;
+        check_start(start, &settings)?;
         let starts = self.starts(&table_now, streams, start, Placement::New).await?;
         let (id, now_ms) = (random_id(&self.node), self.node.now_ms());
         let new = NewTrigger {
@@ -231,7 +228,7 @@ impl Feeds {
 
     /// Deletes a trigger. Calls under way are not waited for.
     pub(crate) async fn delete_trigger(&self, id: TriggerId) -> Result<(), Error> {
-        let now_ms = (self.node.catalog().format >= format::SERVICE).then(|| self.node.now_ms());
+        let now_ms = Some(self.node.now_ms());
         self.change_trigger(TriggerCommand::Delete { id, now_ms }).await
     }
 
@@ -243,7 +240,7 @@ impl Feeds {
     ) -> Result<Trigger, Error> {
         let trigger = self.trigger(id).await?;
         let table = self.node.catalog().tables.get(&trigger.table).cloned().ok_or_else(Error::no_table)?;
-        self.check_start(start, &trigger.settings)?;
+        check_start(start, &trigger.settings)?;
         let starts = self.starts(&table, trigger.streams, start, Placement::Rewind).await?;
         self.change_trigger(TriggerCommand::Rewind { id, starts, now_ms: self.node.now_ms() }).await?;
         self.trigger(id).await
@@ -273,33 +270,12 @@ impl Feeds {
         }
     }
 
-    fn check_start(&self, start: StartingPosition, settings: &Settings) -> Result<(), Error> {
-        if start != StartingPosition::Snapshot {
-            return Ok(());
-        }
-        if settings.tumbling_ms > 0 {
-            let why = "a trigger with a tumbling window cannot start from a snapshot: copied items belong to no window";
-            return Err(Error::Invalid(why.to_owned()));
-        }
-        self.node.require_format(format::TRIGGER_COPIES, "triggers that start from a snapshot")
-    }
-
     fn check_settings(&self, settings: &Settings, view_type: Option<StreamViewType>) -> Result<(), Error> {
         let filter = settings.check()?;
-        if settings.concurrency != Concurrency::ByTarget {
-            self.node.require_format(format::TURNS, "limits of calls at once")?;
-        }
-        if !settings.headers.is_empty() || settings.format != RecordFormat::Lambda {
-            self.node.require_format(format::RESOLVED, "headers and plain records")?;
-        }
-        if settings.outage_ms.is_some() || settings.client_certificate.is_some() {
-            self.node.require_format(format::WEBHOOKS, "times for outages, and client certificates")?;
-        }
         if settings.drops {
             self.node.require_format(format::BACKLOGS, "triggers that drop their failed records")?;
         }
         function::client_identity(settings)?;
-        require_members(&self.node, &filter)?;
         view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))
     }
 
@@ -463,10 +439,11 @@ pub(super) fn find_streams(
     Ok((Streams::Since(stream.stream_ms), table.clone(), stream.view_type))
 }
 
-/// Checks that all nodes know the members that a filter tests. An older node would find that no record passes.
-pub(crate) fn require_members(node: &Node, filter: &Filter) -> Result<(), Error> {
-    if filter.tests_member("writer") || filter.tests_member("copied") {
-        node.require_format(format::WRITERS, "filters on the members writer and copied")?;
+fn check_start(start: StartingPosition, settings: &Settings) -> Result<(), Error> {
+    if start == StartingPosition::Snapshot && settings.tumbling_ms > 0 {
+        let why =
+            "a trigger with a tumbling window cannot start from a snapshot: copied items belong to no window";
+        return Err(Error::Invalid(why.to_owned()));
     }
     Ok(())
 }

@@ -67,9 +67,7 @@ impl Audit {
         loop {
             self.has_more.notified().await;
             let Queue { events, used_ms } = std::mem::take(&mut *self.queue());
-            if node.catalog().format >= format::ACCESS
-                && let Err(error) =
-                    node.command(Command::Access(AccessCommand::Record { events, used_ms })).await
+            if let Err(error) = node.command(Command::Access(AccessCommand::Record { events, used_ms })).await
             {
                 tracing::debug!(%error, "could not store audit events in the catalog");
             }

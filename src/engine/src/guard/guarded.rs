@@ -127,11 +127,6 @@ impl Guarded {
         self.node().now_ms()
     }
 
-    /// Whether all nodes of the cluster know this version of the format.
-    pub fn supports(&self, format: u8) -> bool {
-        self.node().catalog().format >= format
-    }
-
     /// The id and the name of the caller's access key, if it has one.
     pub fn key(&self) -> Option<(&str, String)> {
         let Principal::Key(id, _) = &self.0.principal else { return None };

@@ -231,11 +231,7 @@ impl Node {
         why: &str,
         keeps_streams: bool,
     ) -> Result<(), Error> {
-        let command = if self.catalog().format >= format::AUDITS {
-            ArchiveCommand::Reopen { replaces, home, why: why.to_owned(), keeps_streams }
-        } else {
-            ArchiveCommand::Open { replaces, home }
-        };
+        let command = ArchiveCommand::Reopen { replaces, home, why: why.to_owned(), keeps_streams };
         self.archive_command(command).await.map(drop)
     }
 

@@ -49,9 +49,6 @@ impl Node {
         shard: ShardKey,
         assigned: &ConsumerShard,
     ) -> Result<(Option<Checkpoint>, ShardPosition), Error> {
-        if !self.logs_store_checkpoints() {
-            return Ok((None, assigned.position.clone()));
-        }
         let catalog = self.catalog();
         let reader = consumer_reader(&catalog, key, shard, assigned.epoch);
         let checkpoint = self.load_checkpoint(checkpoint_holder(&catalog, shard.group), reader).await?;

@@ -10,7 +10,7 @@ use watertable_net::peers::LocalNode;
 use watertable_runtime::{self as runtime, Environment, Identity, Joining};
 use watertable_wire::rpc::{Secret, Secrets, wire::peer::JoinRequest};
 
-use super::{Node, Settings, StartError, start::io_error};
+use super::{Settings, StartError, start::io_error};
 
 /// The node's identity: loaded from its data directory, received on joining, or new for a new cluster. A new one is saved.
 pub(super) async fn load_or_create(
@@ -69,15 +69,13 @@ pub(super) struct LocalCatalog {
     pub expected: Catalog,
 }
 
-/// The secrets with which a node starts, and when they are saved.
+/// The secrets with which a node starts.
 ///
-/// Version 0.1 had no cluster secret, and refuses a `node.json` that has one. Its nodes get one that each can derive from the
-/// catalog. It is saved only once the node is ready: until then, 0.1 can still run on the data directory.
+/// Version 0.1 had no cluster secret. Its nodes get one that each can derive from the catalog.
 pub(super) struct StartupSecrets {
     /// The identity as it is on the disk.
     on_disk: Identity,
     secrets: Secrets,
-    is_upgrade: bool,
 }
 
 impl StartupSecrets {
@@ -93,7 +91,7 @@ impl StartupSecrets {
             if configured.is_some() && configured != on_disk.secret {
                 tracing::warn!("--cluster-secret is ignored, because the cluster has rotated its secret");
             }
-            return Ok(Self { on_disk: on_disk.clone(), secrets: rotated.clone(), is_upgrade: false });
+            return Ok(Self { on_disk: on_disk.clone(), secrets: rotated.clone() });
         }
         let is_first_node = on_disk.node == NodeId(1);
         // A node that has just joined an upgraded cluster may have received nothing but entries of 0.1 so far.
@@ -113,7 +111,7 @@ impl StartupSecrets {
                         .to_owned(),
                 )
             })?;
-        Ok(Self { on_disk: on_disk.clone(), secrets: secret.into(), is_upgrade })
+        Ok(Self { on_disk: on_disk.clone(), secrets: secret.into() })
     }
 
     /// How the node identifies itself to the others.
@@ -126,37 +124,13 @@ impl StartupSecrets {
         }
     }
 
-    /// Saves a changed secret; in an upgrade, removes the one that 0.2 has left. Call it once all startup checks have
-    /// passed. Returns the identity that is on the disk then.
-    pub(crate) fn save_before_start(
-        &self,
-        environment: &Environment,
-        data: &Path,
-    ) -> Result<Identity, StartError> {
-        let secret = (!self.is_upgrade).then(|| self.secrets.current.clone());
-        let identity = Identity { secret, ..self.on_disk.clone() };
+    /// Saves a changed secret. Call it once all startup checks have passed. Returns the identity that is on the disk then.
+    pub(crate) fn save(&self, environment: &Environment, data: &Path) -> Result<Identity, StartError> {
+        let identity = Identity { secret: Some(self.secrets.current.clone()), ..self.on_disk.clone() };
         if identity != self.on_disk {
             save(&identity, environment, data)?;
         }
         Ok(identity)
-    }
-
-    /// In an upgrade, saves the secret as soon as the node is ready.
-    pub(crate) fn save_when_ready(&self, node: &Node) {
-        if !self.is_upgrade {
-            return;
-        }
-        tracing::info!(
-            "the data directory is of version 0.1: it is converted once a majority of the nodes runs"
-        );
-        let upgraded = node.clone();
-        node.shared.tasks.spawn("upgrade", async move {
-            upgraded.ready().await;
-            let secrets = upgraded.secrets().borrow().clone();
-            if let Err(error) = upgraded.store_secrets(secrets).await {
-                tracing::warn!(%error, "could not save the cluster's secret; the next start will");
-            }
-        });
     }
 }
 

@@ -73,13 +73,11 @@ impl CatalogRequest for GetPlan {
 impl Node {
     /// The plan of the catalog's leader.
     pub(crate) async fn plan(&self) -> Result<Plan, Error> {
-        self.require_format(format::MOVES, "moves of replicas")?;
         self.send_to_catalog(GetPlan, RETRY_WINDOW).await
     }
 
     /// Pauses the planner, or resumes it.
     pub(crate) async fn set_planner_paused(&self, is_paused: bool) -> Result<(), Error> {
-        self.require_format(format::MOVES, "moves of replicas")?;
         self.command(Command::Moves(MoveCommand::SetPaused(is_paused))).await.map(drop)
     }
 

@@ -115,6 +115,9 @@ impl Reconciler {
     async fn reconcile(&mut self, catalog: Arc<Catalog>, is_synced: bool) -> Result<(), String> {
         let node = self.node.clone();
         let previous = self.adopt(catalog.clone(), is_synced);
+        if !super::upgrade::is_served(&catalog) {
+            return Ok(());
+        }
         let (mut removals, mut strays, mut is_flushed) = (BTreeSet::new(), Vec::new(), false);
         self.awaited_seals.clear(); // they are pending
         // A replica that waits for its items is pending, or is being rebuilt.
@@ -144,7 +147,7 @@ impl Reconciler {
                 continue;
             }
             let is_logged = logged.is_some_and(|it| it.last.is_some() || it.floor.is_some());
-            if is_logged && is_synced && catalog.format >= format::MOVES && !partition.lists(node.id()) {
+            if is_logged && is_synced && !partition.lists(node.id()) {
                 strays.push(group);
             }
             // A replica that is to move to another node is needed until others have its data.
@@ -186,9 +189,7 @@ impl Reconciler {
         let previous = std::mem::replace(&mut self.catalog, catalog);
         let (node, catalog) = (&self.node, &self.catalog);
         connect(node, catalog);
-        if let Some(encryption) =
-            node.environment().encryption.as_ref().filter(|_| catalog.format >= format::NUMBERING)
-        {
+        if let Some(encryption) = &node.environment().encryption {
             encryption.use_item_keys();
         }
         if std::mem::replace(&mut self.is_synced, is_synced) != is_synced || catalog.format != previous.format

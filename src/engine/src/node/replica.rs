@@ -36,7 +36,7 @@ use watertable_core::{
     catalog::{Catalog, LeaderReport},
     model::misdated::MisdatedSpan,
     model::{
-        HashRange, format,
+        HashRange,
         id::{NodeId, Position, TableId},
     },
     partition::{Checkpoints, Control, IndexState, Overlay, backfill_expiry, entry, table_range},
@@ -555,8 +555,7 @@ impl ReplicaLoop {
     ) {
         let batch = self.queue.on_proposed(responses.len());
         self.overlay.propose();
-        let compresses = self.context.catalog.borrow().format >= format::COMPRESSION;
-        let entry = if compresses { entry::compress(entry) } else { entry };
+        let entry = entry::compress(entry);
         let proposed = Instant::now();
         match self.group.propose(term, entry).await {
             Ok(proposal) => {
@@ -587,7 +586,7 @@ impl ReplicaLoop {
             return Some(entry);
         }
         // Only the records of streams are selected by their times.
-        let may_note = catalog.format >= format::MISDATED_SPANS && state.open_shard().is_some();
+        let may_note = state.open_shard().is_some();
         let span = MisdatedSpan::beginning(self.context.environment.now_ms(), state.now_ms)?;
         let is_due = may_note && !state.misdated.covers(span) && !self.context.log.is_full();
         self.term.begin_schema_change(is_due.then_some(Control::Misdated(span))?)

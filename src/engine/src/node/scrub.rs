@@ -158,7 +158,6 @@ impl NodeRequest for StartScrub {
 
 /// Has all nodes begin a pass now. Returns those that have, each with the number of its pass.
 pub async fn start_everywhere(node: &Node) -> Result<Vec<(NodeId, u64)>, Error> {
-    node.require_format(watertable_core::model::format::REPAIRS, "scrubs")?;
     Ok(node.broadcast(StartScrub).await)
 }
 

@@ -53,6 +53,7 @@ use super::{
     scrub::{self, ScrubSettings, Scrubs},
     shards::{copy::remove_spools, offload, trimmer},
     unconfirmed::{self, Unconfirmed},
+    upgrade,
 };
 
 /// The settings of a node.
@@ -223,7 +224,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     raft::restore_lost_votes(&log).await.map_err(io_error("the log cannot be written"))?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address), catalog.clone())?;
-    let stored_identity = secrets.save_before_start(&environment, &data)?;
+    let stored_identity = secrets.save(&environment, &data)?;
     let is_first_node = identity.node == NodeId(1) && local_catalog.stored.cluster_id.is_empty();
     let catalog_group = start_catalog(&log, &peers, machine, is_first_node, &settings, &environment).await?;
     let unconfirmed = Unconfirmed::load_or_reset(&environment, &data);
@@ -288,7 +289,6 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
     let node = Node { shared: Arc::new(shared) };
     reconcile::connect(&node, &local_catalog.expected);
     spawn_tasks(&node, &settings, reports).await;
-    secrets.save_when_ready(&node);
     Ok(StartedNode { node, connections: listening.connections })
 }
 
@@ -518,6 +518,7 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
         tasks.spawn("found", bootstrap(node.clone(), settings.zone.clone(), settings.format));
     }
     tasks.spawn("announce", announce(node.clone(), settings.zone.clone(), settings.format));
+    tasks.spawn("upgrade", upgrade::run(node.clone()));
     tasks.spawn("settle", catch_up_catalog(node.clone()));
     tasks.spawn("join", node.clone().check_joins(settings.join.clone()));
     tasks.spawn("generation", generation::run(node.clone()));
@@ -587,9 +588,10 @@ async fn announce(node: Node, zone: String, format: u8) {
                 Command::Move { node: me, address: node.address().to_owned(), zone: zone.clone() }
             }
             Some(_) if known.formats.get(&me) != Some(&format) => Command::SetNodeFormat { node: me, format },
-            Some(_) => return,
-            None if catalog.changed().await.is_err() => return,
-            None => continue,
+            // Until then, the catalog's leader may still report an older format for this node (`upgrade`).
+            Some(_) if known.format >= format => return,
+            _ if catalog.changed().await.is_err() => return,
+            _ => continue,
         };
         if node.command(command).await.is_err() {
             tokio::time::sleep(RETRY_DELAY).await;

@@ -6,7 +6,6 @@ use watertable_core::{
         AccessCommand, AccessKey, AuditEvent, Command, KeyChange, Refusal, SecretText,
         archive::{Service, cluster_of, newest_folder},
     },
-    model::format,
 };
 use watertable_net::tls::Invitation;
 use watertable_wire::rpc::Secret;
@@ -47,9 +46,6 @@ pub async fn create_key(
         )));
     }
     let policy = policy.map(|text| Policy::parse(text, PolicyKind::Identity)).transpose()?;
-    if name.is_some() || policy.is_some() {
-        caller.node().require_format(format::ACCESS, "names and policies of keys")?;
-    }
     let (id, secret) =
         (format!("{ID_PREFIX}{}", random_text(caller, ID_LEN)), SecretText(random_text(caller, SECRET_LEN)));
     caller.set_audit_resource(format!("key/{}", name.as_ref().unwrap_or(&id)));
@@ -102,7 +98,6 @@ async fn find(caller: &Guarded, key: &str) -> Result<String, Error> {
 
 /// Changes the access key with this id or name; returns its id.
 pub async fn change_key(caller: &Guarded, key: &str, change: KeyChange) -> Result<String, Error> {
-    caller.node().require_format(format::ACCESS, "changes of keys")?;
     let id = find(caller, key).await?;
     if let KeyChange::Disabled(is_disabled) = change {
         caller.set_audit_resource(format!("key/{key} ({})", if is_disabled { "disable" } else { "enable" }));
@@ -144,7 +139,6 @@ pub struct RestoredKeys {
 /// Adds the access keys that another cluster had last, unless they exist here. `from`: its id, or one of its folders.
 pub async fn restore_keys(caller: &Guarded, from: &str) -> Result<RestoredKeys, Error> {
     let node = caller.node();
-    node.require_format(format::SERVICE, "restores of access keys")?;
     node.catch_up().await?;
     let before = node.catalog();
     let only_note = |note: &str| RestoredKeys { keys: Vec::new(), notes: vec![note.to_owned()] };
@@ -219,7 +213,6 @@ pub async fn rotate_secret(caller: &Guarded) -> Result<(), Error> {
         let message = "a rotation needs TLS: without it, start all nodes with a new --cluster-secret";
         return Err(invalid(message));
     }
-    caller.node().require_format(format::ACCESS, "rotations")?;
     let secret = Secret::of(std::array::from_fn(|_| caller.node().random()));
     caller.node().command(Command::Access(AccessCommand::Rotate(SecretText(secret.into())))).await.map(drop)
 }

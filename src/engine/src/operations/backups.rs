@@ -196,7 +196,6 @@ pub fn require_archive(caller: &Guarded, feature: &str) -> Result<(), Error> {
 pub(super) async fn open_archive(caller: &Guarded, feature: &str) -> Result<(), Error> {
     let node = caller.node();
     node.catch_up().await?;
-    node.require_format(format::ARCHIVE, feature)?;
     let (home, archive) = (home_for(node, feature)?, node.catalog().archive.clone());
     let (folder, marker) = node.archive().marker.borrow().clone();
     let is_another =
@@ -222,7 +221,6 @@ pub(super) async fn open_archive(caller: &Guarded, feature: &str) -> Result<(), 
 pub async fn reset(caller: &Guarded) -> Result<(), Error> {
     let node = caller.node();
     node.catch_up().await?;
-    node.require_format(format::ARCHIVE, "backups")?;
     let home = home_for(node, "backups")?;
     let replaces = node.catalog().archive.folder.clone();
     // In doubt, no record is given up.

@@ -81,7 +81,6 @@ pub async fn update_planner(caller: &Guarded, is_paused: bool) -> Result<(), Err
 /// Turns automatic splits and the rollover of shards on or off.
 pub async fn set_automatic_splits(caller: &Guarded, is_on: bool) -> Result<(), Error> {
     caller.set_audit_resource(format!("splits/{}", if is_on { "on" } else { "off" }));
-    caller.node().require_format(format::SPLITS, "splits")?;
     caller.node().command(Command::Split(SplitCommand::SetAutomatic(is_on))).await.map(drop)
 }
 

@@ -85,7 +85,6 @@ fn check_folder(folder: &str) -> Result<(), Error> {
 /// The job that a repeated request has begun.
 async fn repeated(caller: &Guarded, echo: &Echo, is_export: bool) -> Result<Option<(RecordId, Job)>, Error> {
     let catalog = current_catalog(caller.node()).await?;
-    caller.node().require_format(format::ARCHIVE, "exports and imports")?;
     let id = catalog.archive.job_with_token(echo.token.as_ref(), is_export)?;
     Ok(id.map(|id| (id, catalog.archive.jobs[&id].clone())))
 }
@@ -223,7 +222,7 @@ pub async fn import(caller: &Guarded, new: NewImport, echo: Echo) -> Result<(Rec
         expiry: None,
         period_ms: None,
     };
-    let importer = caller.importer().filter(|_| caller.supports(format::AUDITS));
+    let importer = caller.importer();
     let import = Import {
         bucket,
         prefix,

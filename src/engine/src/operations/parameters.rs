@@ -12,9 +12,9 @@ use watertable_core::{
         ast::{Condition, IndexCondition, KeyCondition, Projection, Update},
         check_key_paths,
         legacy::{self, AttributeUpdate, Expected, Filter, KeyConditions},
-        sharing::{Leaf, Leaves, REPEATED_BYTES_MAX},
+        sharing::{Leaf, Leaves},
     },
-    model::{self, AttributeName, IndexSchema, KeySchema, SharedValue, format, limits::NESTING_MAX},
+    model::{self, AttributeName, IndexSchema, KeySchema, SharedValue, limits::NESTING_MAX},
 };
 
 use super::invalid;
@@ -61,17 +61,6 @@ impl Leaves for Expressions {
         self.filter.visit(visit);
         self.projection.visit(visit);
     }
-}
-
-/// Checks that expressions can be sent to every node: to older versions, a name or value is sent once for each use.
-pub(super) fn check_repeats(caller: &Guarded, expressions: &mut impl Leaves) -> Result<(), Error> {
-    if expressions.repeated_bytes() <= REPEATED_BYTES_MAX || caller.supports(format::DICTIONARIES) {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "until all nodes of the cluster are upgraded, expressions may repeat at most {REPEATED_BYTES_MAX} bytes of names \
-         and values"
-    )))
 }
 
 /// The parameters, parsed without the table: an invalid request is rejected as such even if its table does not exist.
@@ -247,7 +236,7 @@ impl Parameters {
         let checked = key_condition.as_ref().map_or(Ok(()), KeyCondition::check);
         checked.map_err(|fault| invalid(fault.to_string()))?;
         update.as_ref().map_or(Ok(()), Update::check_nesting)?;
-        let mut expressions = Expressions {
+        let expressions = Expressions {
             condition,
             update,
             filter,
@@ -255,7 +244,6 @@ impl Parameters {
             projected_by: "ProjectionExpression",
             ..Expressions::default()
         };
-        check_repeats(caller, &mut expressions)?;
         Ok(ParsedParameters { expressions, key_condition, value_bytes, ..ParsedParameters::default() })
     }
 

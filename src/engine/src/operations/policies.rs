@@ -5,7 +5,7 @@ use std::sync::Arc;
 use watertable_core::{
     access::{Policy, PolicyKind},
     catalog::{AccessCommand, Catalog, Command, ResourcePolicy},
-    model::{TableName, format},
+    model::TableName,
     stream::{StreamArn, own_arn, table_in_arn},
 };
 
@@ -41,7 +41,6 @@ const COMMON_ACTIONS: [&str; 6] = [
 
 /// Parses the new policy of a table or a stream.
 pub fn parse(caller: &Guarded, text: &str, is_stream: bool) -> Result<ResourcePolicy, Error> {
-    caller.node().require_format(format::ACCESS, "resource policies")?;
     let policy = Policy::parse(text, PolicyKind::Resource)?;
     let wrong = policy.actions().filter(|action| !applies(action, is_stream));
     let wrong: Vec<String> = wrong.map(|action| format!("\"{action}\"")).collect();
@@ -143,7 +142,6 @@ impl Resource {
 
     /// Deletes its policy; returns the revision, if it had one.
     pub async fn delete(self, caller: &Guarded, expected: Option<&str>) -> Result<Option<u64>, Error> {
-        caller.node().require_format(format::ACCESS, "resource policies")?;
         let revision = self.policy.as_ref().map(|old| old.revision);
         self.set(caller, None, expected).await.map(|()| revision)
     }

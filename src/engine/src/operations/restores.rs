@@ -87,9 +87,6 @@ pub async fn plan(
     extras: Extras,
 ) -> Result<PlannedRestore, Error> {
     let Extras { with_policy, with_settings, with_triggers, failure_table_suffix } = extras;
-    if with_triggers {
-        caller.node().require_format(format::SERVICE, "restores with triggers")?;
-    }
     let target = TableName::parse(target)?;
     let mut requested_ms = None;
     let (mut definition, folder, backup, cut, partitions, items) = match source {
@@ -162,9 +159,6 @@ pub async fn plan(
         .options
         .policies
         .extend(policy.map(|policy| (None, policy.for_other_table(&source, &definition.name))));
-    if definition.options.records_writers {
-        caller.node().require_format(format::WRITERS, "restores of tables that record their writers")?;
-    }
     if definition.options.has_local_reads {
         caller.node().require_format(format::FRESH_READS, "restores of tables with local reads")?;
     }
@@ -186,7 +180,7 @@ pub async fn plan(
         }
         authorize_readers(caller, readers, &service, [&source, &definition.name])?;
     }
-    let service = (caller.node().catalog().format >= format::SERVICE).then_some(service);
+    let service = Some(service);
     let target = Target { definition, is_filled: false };
     let restore = Restore { source, backup, cut, target, items, requested_ms, service };
     Ok(PlannedRestore { restore, partitions: partitions.max(1) })
@@ -244,9 +238,6 @@ pub(super) async fn start_job(
     let create = |definition: &Definition| {
         let tables = 1 + definition.indexes.iter().filter(|index| !index.is_local).count();
         node.catalog().check_room(partitions * tables)?;
-        if !definition.vector_indexes.is_empty() {
-            node.require_format(watertable_core::model::format::VECTORS, "vector indexes")?;
-        }
         let mut definition = definition.clone();
         definition.options.on_demand_ms = (definition.options.billing == Billing::OnDemand).then_some(id.ms);
         Ok::<_, Error>(Box::new(definition.create(partitions as u32, id.ms)))

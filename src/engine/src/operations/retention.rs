@@ -74,7 +74,6 @@ pub async fn update(
         }
         caller.node().require_format(format::BACKLOGS, "limits for unread records")?;
     }
-    caller.node().require_format(format::GAPS, "changes of the retention")?;
     caller.node().catch_up().await?;
     let table = tables::look_up(caller, &name).await?;
     if needs_archive {

@@ -21,7 +21,7 @@ use watertable_core::{
 
 use super::{invalid, page_size, streams};
 use crate::{
-    feeds::{check_filter, require_members},
+    feeds::check_filter,
     guard::Guarded,
     node::{Error, LoggedChange, Marks, StreamSearch, project},
 };
@@ -71,7 +71,6 @@ impl Selection {
     /// Checks it against a stream. Also returns the hash of its key.
     pub(super) fn bind(
         &self,
-        caller: &Guarded,
         search: &StreamSearch,
         arn: &StreamArn,
     ) -> Result<(Arc<Selector>, Option<u64>), Error> {
@@ -85,7 +84,6 @@ impl Selection {
         }
         let (schema, view_type) = (&search.table().key_schema, search.stream()?.view_type);
         check_filter(&filter, view_type)?;
-        require_members(caller.node(), &filter)?;
         let hash = match self.key.as_ref().map(|key| (key, key.get(&schema.partition.name))) {
             None => None,
             Some((key, Some(value))) if key.len() == 1 => {
@@ -159,7 +157,7 @@ pub async fn page(caller: &Guarded, request: Request) -> Result<Page, Error> {
     let arn = streams::authorize(caller, &request.stream_arn)?;
     let search = StreamSearch::open(caller.node(), &arn).await;
     let search = caller.authorize_stream(&arn).and(search)?;
-    let (selector, hash) = request.selection.bind(caller, &search, &arn)?;
+    let (selector, hash) = request.selection.bind(&search, &arn)?;
     let Selection { from_ms, to_ms, .. } = request.selection;
     let secret = caller.node().catalog().secret;
     let purpose = format!("search {arn} {from_ms} {:?}", (to_ms, hash, request.order));

@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 use watertable_core::{
     catalog::{Positions, StreamStatus},
-    model::{
-        format,
-        id::{GroupId, TableId},
-    },
+    model::id::{GroupId, TableId},
     stream::{Cursor, Mark, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
 
@@ -91,11 +88,6 @@ pub fn number_before(
     caller.node().catalog().numbering(stream.stream_ms, shard.group).before(cursor, mark)
 }
 
-/// Whether every node takes a position in a shard to mean that the shard's ancestors are finished.
-pub fn infers_ancestors(caller: &Guarded) -> bool {
-    caller.supports(format::GAPS)
-}
-
 /// In each partition, the cursor before which a subscriber has been sent all records.
 pub type Sent = BTreeMap<GroupId, Cursor>;
 
@@ -110,7 +102,7 @@ pub struct ResolvedTimes {
 impl ResolvedTimes {
     /// For a subscription that has [begun](begin). `None` if the interval is 0.
     pub fn new(caller: &Guarded, stream: &StreamArn, interval_ms: u32) -> Result<Option<Self>, Error> {
-        let Some(interval) = check_interval(caller.node(), interval_ms)? else { return Ok(None) };
+        let Some(interval) = check_interval(interval_ms)? else { return Ok(None) };
         let table = caller.node().table_of_stream(stream)?;
         let resolver = Resolver::new(caller.node().clone(), interval);
         Ok(Some(Self { caller: caller.clone(), table, stream_ms: stream.stream_ms, resolver }))

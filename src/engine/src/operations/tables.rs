@@ -70,9 +70,6 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     caller.node().catalog().check_room(partitions as usize * tables)?;
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
     let is_long = retention::is_long(caller, retention_ms)?;
-    if table.options.records_writers {
-        caller.node().require_format(format::WRITERS, "records that name their writers")?;
-    }
     caller.node().require_encryption(table.options.encryption.as_ref()).await?;
     caller.node().require_voters().await?;
     let mut options = table.options;
@@ -91,12 +88,8 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     let command = if table.indexes.is_empty() {
         command
     } else {
-        require_index_format(caller)?;
         Command::Index(IndexCommand::CreateTable { table: Box::new(command), indexes: table.indexes })
     };
-    if !table.vector_indexes.is_empty() {
-        require_vector_format(caller)?;
-    }
     let command = command.with_vector_indexes(table.vector_indexes);
     let command = if is_long {
         open_archive(caller, "streams with a long retention").await?;
@@ -151,19 +144,6 @@ pub(super) fn check_key_name(name: &str) -> Result<(), Error> {
     )))
 }
 
-/// Errors: some node of the cluster is too old to know indexes and time to live.
-fn require_index_format(caller: &Guarded) -> Result<(), Error> {
-    if caller.supports(format::INDEXES) {
-        return Ok(());
-    }
-    Err(invalid("this needs a newer version of Watertable on all nodes of the cluster"))
-}
-
-/// Errors: some node of the cluster is too old to know vector indexes.
-pub(super) fn require_vector_format(caller: &Guarded) -> Result<(), Error> {
-    caller.node().require_format(format::VECTORS, "vector indexes")
-}
-
 /// A global index or a vector index that is created or deleted.
 pub enum IndexChange {
     Create(Box<NewIndex>),
@@ -202,10 +182,6 @@ pub async fn change_indexes(
     options: OptionsChange,
 ) -> Result<Table, Error> {
     caller.authorize_table(&table)?;
-    require_index_format(caller)?;
-    if matches!(changes.change, Some(IndexChange::CreateVector(_) | IndexChange::DeleteVector(_))) {
-        require_vector_format(caller)?;
-    }
     let mut commands = Vec::new();
     if options != OptionsChange::default() {
         commands.push(Command::UpdateOptions {
@@ -257,7 +233,6 @@ pub async fn expire(
 ) -> Result<Table, Error> {
     let table = authorize(caller, name)?;
     caller.authorize_action("dynamodb:UpdateTimeToLive", &table)?;
-    require_index_format(caller)?;
     if attribute.as_str().len() > KEY_NAME_BYTES_MAX {
         return Err(invalid(format!(
             "the name of a time to live attribute has at most {KEY_NAME_BYTES_MAX} bytes"
@@ -332,7 +307,6 @@ pub async fn update_options(caller: &Guarded, name: &str, change: OptionsChange)
 
 /// Has the records of a table say who made each change, or no longer.
 pub async fn record_writers(caller: &Guarded, name: &str, is_on: bool) -> Result<Table, Error> {
-    caller.node().require_format(format::WRITERS, "records that name their writers")?;
     update_options(caller, name, OptionsChange { records_writers: Some(is_on), ..OptionsChange::default() })
         .await
 }
@@ -491,7 +465,6 @@ pub async fn partitions(
 pub async fn split(caller: &Guarded, name: &str, count: Option<u32>) -> Result<usize, Error> {
     let (name, node) = (authorize(caller, name)?, caller.node());
     node.catch_up().await?;
-    node.require_format(watertable_core::model::format::SPLITS, "splits")?;
     let catalog = node.catalog();
     let cuts = catalog.cuts_for(&name, count)?;
     let partitions = catalog.table(&name).into_iter().flat_map(|table| &table.partitions);

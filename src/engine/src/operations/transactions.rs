@@ -111,7 +111,6 @@ pub async fn write(
     actions: Vec<Action>,
     options: Options,
 ) -> Result<TransactWriteOutput, Error> {
-    caller.node().require_format(format::TRANSACTIONS, "transactions")?;
     for action in &actions {
         if let ActionKind::Put(item) = &action.kind {
             item.validate()?; // DynamoDB checks this before it looks for the table
@@ -145,7 +144,7 @@ pub async fn write(
     let token = options.token.as_ref().map(|token| TransactionId(xxh3_128(token.as_bytes())));
     let token = token.or(options.call.map(|(call, _)| TransactionId(call.0)));
     let digest_options = format!("{:?}{}", options.return_capacity, options.shows_collections);
-    check_repeats(caller, &mut writes)?;
+    check_repeats(&mut writes)?;
     // A repeated request is the same one, although it has another trace.
     let writers: Vec<_> = writes.iter_mut().map(|write| write.writer.take()).collect();
     let digest = digest(&mut writes, &digest_options);
@@ -170,7 +169,7 @@ pub async fn write(
 }
 
 /// Limits the size of the expressions with their placeholders filled in: each update may set one value many times.
-fn check_repeats(caller: &Guarded, writes: &mut Vec<Write>) -> Result<(), Error> {
+fn check_repeats(writes: &mut [Write]) -> Result<(), Error> {
     let updates = writes.iter_mut().filter_map(|write| {
         if let partition::WriteAction::Update { update, .. } = &mut write.action {
             Some(update)
@@ -183,13 +182,11 @@ fn check_repeats(caller: &Guarded, writes: &mut Vec<Write>) -> Result<(), Error>
             "the updates of the transaction write more than {REQUEST_ENCODED_BYTES_MAX} bytes: send them in several requests"
         )));
     }
-    parameters::check_repeats(caller, writes)
+    Ok(())
 }
 
-/// Identifies a request, in the same way in all versions: a repeated call may reach a node of another one. The first version
-/// with transactions put its format before the value.
+/// Identifies a request, in the same way in all versions, because digests are stored. The format that began them comes first.
 fn digest(writes: &mut Vec<Write>, options: &str) -> u128 {
-    // Requests that repeat more are refused while there are nodes of older versions.
     let encoded = if writes.repeated_bytes() <= REPEATED_BYTES_MAX {
         format::encode_key(&(writes, options))
     } else {
@@ -222,7 +219,6 @@ pub async fn get(
     gets: Vec<Get>,
     return_capacity: ReturnCapacity,
 ) -> Result<TransactGetOutput, Error> {
-    caller.node().require_format(format::TRANSACTIONS, "transactions")?;
     let targets = find_targets(caller, gets.iter().map(|get| (Verb::Get, &get.table)).collect()).await?;
     let names: Vec<String> = gets.iter().map(|get| get.table.clone()).collect();
     let (mut keys, mut projections, mut wrong_key) = (Vec::new(), Vec::<Option<Projection>>::new(), None);

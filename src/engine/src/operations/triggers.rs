@@ -52,11 +52,6 @@ pub(crate) fn authorize_source(caller: &Guarded, trigger: &Trigger) -> Result<()
     )
 }
 
-/// Whether all nodes know [`Settings::outage_ms`].
-pub fn can_store_outage(caller: &Guarded) -> bool {
-    caller.node().catalog().format >= format::WEBHOOKS
-}
-
 /// Authorizes reading all items of a trigger's table.
 fn authorize_items(caller: &Guarded, trigger: &Trigger) -> Result<(), Error> {
     let stream = source(&caller.node().catalog(), trigger).ok_or_else(Error::no_table)?;

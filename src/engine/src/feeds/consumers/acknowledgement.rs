@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{ConsumerKey, ConsumerShard, ShardKey, ShardPosition},
-    model::{format, id::Timeline},
+    model::id::Timeline,
     partition::{Checkpoint, ReaderId, StepResult, TransactionStep, Write, WriteAction, table_and_hash},
     stream::token::{self, Opened},
 };
@@ -58,15 +58,6 @@ fn open(text: &str, secret: &[u8]) -> Option<Opened<Write, Marks>> {
 }
 
 impl Feeds {
-    /// Nodes of older versions do not know acknowledgements in transactions.
-    pub(crate) fn require_acknowledgements(&self) -> Result<(), Error> {
-        if self.node.catalog().format >= format::ACKNOWLEDGEMENTS {
-            return Ok(());
-        }
-        let why = "transactions can acknowledge records once all nodes run this version of Watertable";
-        Err(Error::Unavailable(why.to_owned()))
-    }
-
     /// The part of a transaction that acknowledges a batch.
     pub(crate) async fn acknowledge_in_transaction(&self, acknowledgement: &str) -> Result<Write, Error> {
         let catalog = self.node.catalog();

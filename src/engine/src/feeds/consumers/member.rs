@@ -647,7 +647,7 @@ impl Member {
             }
             MemberRequest::Advance(token) => self.resolved_times()?.advance(&token)?,
             MemberRequest::ResolvedInterval(interval_ms) => {
-                let interval = check_interval(&self.feeds.node, interval_ms.max(1))?;
+                let interval = check_interval(interval_ms.max(1))?;
                 self.resolved_times()?.set_interval(interval.expect("only 0 stands for no interval"));
             }
             MemberRequest::Acknowledge(_, number) | MemberRequest::Committed(_, number)

@@ -29,10 +29,10 @@ pub(super) async fn claim(node: &Node, id: TriggerId, shard: ShardKey) -> Result
     if known().is_none() {
         node.catch_up().await?;
     }
-    if let Some(known) = known().filter(|_| node.logs_store_checkpoints()) {
+    if let Some(known) = known() {
         return Ok(known);
     }
-    // The catalog does not list this shard for the trigger yet, or it keeps the progress itself.
+    // The catalog does not list this shard for the trigger yet.
     let command = Command::Trigger(TriggerCommand::Claim { id, shard, node: node.id() });
     match node.command(command).await? {
         Outcome::Claimed(claim) => Ok(*claim),
@@ -57,16 +57,12 @@ pub(super) async fn store_checkpoint(
     shard: ShardKey,
     progress: ShardProgress,
 ) -> Result<ShardProgress, Error> {
-    let in_logs = node.logs_store_checkpoints();
-    if in_logs {
-        let checkpoint =
-            (trigger_reader(&node.catalog(), id, shard), Some(encode_checkpoint(progress.epoch, &progress)));
-        let stored = replica.propose_control(Control::Progress(vec![checkpoint])).await;
-        if !progress.is_done {
-            stored?;
-        }
-    }
-    if !in_logs || progress.is_done {
+    let checkpoint =
+        (trigger_reader(&node.catalog(), id, shard), Some(encode_checkpoint(progress.epoch, &progress)));
+    let stored = replica.propose_control(Control::Progress(vec![checkpoint])).await;
+    if !progress.is_done {
+        stored?;
+    } else {
         let report = ProgressReport { id, shard, progress: progress.clone() };
         node.command(Command::Trigger(TriggerCommand::Progress(vec![report]))).await?;
     }

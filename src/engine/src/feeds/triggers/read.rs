@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use watertable_core::{
     catalog::{Command, TriggerCommand},
-    model::{format, id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
+    model::{id::TriggerId, limits::RECORDS_PER_PAGE_MAX},
     stream::Cursor,
 };
 
@@ -105,7 +105,6 @@ async fn read_past_gap(
         page => page?,
     };
     if let Some(id) = loser
-        && node.catalog().format >= format::GAPS
         && let Err(error) =
             node.command(Command::Trigger(TriggerCommand::Lost { id, now_ms: node.now_ms() })).await
     {

@@ -6,10 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use watertable_core::model::{
-    format,
-    id::{GroupId, NodeId},
-};
+use watertable_core::model::id::{GroupId, NodeId};
 use watertable_objects::{Error, Object, Objects, PAGE_OBJECTS};
 
 use crate::node::{self, Node};
@@ -56,10 +53,7 @@ pub(crate) async fn execute(
         response.objects.truncate(10 * PAGE_OBJECTS);
         Ok(response)
     };
-    Ok(executed.await.map_err(|error| match error {
-        Error::Refused(why) if node.catalog().format < format::AUDITS => Error::Denied(why),
-        error => error,
-    }))
+    Ok(executed.await)
 }
 
 pub(super) struct Remote {

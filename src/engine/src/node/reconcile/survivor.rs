@@ -58,9 +58,6 @@ pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Re
 
 /// Has the catalog note where the log forks, before any reader can see an entry after that. Returns whether it has.
 async fn note_fork(node: &Node, group: GroupId, last_index: u64) -> bool {
-    if node.catalog().format < format::TIMELINES {
-        return true;
-    }
     let fork = MoveCommand::Fork { last_indexes: [(group, last_index)].into(), now_ms: node.now_ms() };
     if let Err(error) = node.command(Command::Moves(fork)).await {
         tracing::debug!(%error, group = group.0, "could not note where a recovered log forks; retrying");
@@ -83,7 +80,6 @@ impl Node {
     /// Finds the replica with which a partition could continue. Errors: most of its nodes are alive.
     pub(crate) async fn survey_partition(&self, group: GroupId) -> Result<PartitionRecovery, Error> {
         self.catch_up().await?;
-        self.require_format(format::SPLITS, "recoveries of single partitions")?;
         let missing = || Error::NotFound(format!("there is no partition {group}"));
         let partition = self.catalog().partitions.get(&group).cloned().ok_or_else(missing)?;
         let inventories = self.inventories(true).await;
@@ -120,7 +116,6 @@ impl Node {
         let partitions = recovery.unborn.iter().chain([&recovery.partition]);
         if let Some(survivor) = survivor
             && !recovery.unborn.is_empty()
-            && self.catalog().format >= format::RECOVERED_SPLITS
         {
             // If only the children were given up, a lost node that returns would take the items from the parent, too.
             let groups =

@@ -12,10 +12,7 @@ use tokio::time::Instant;
 use watertable_core::{
     catalog::{Command, IndexCommand},
     health::indexes_to_rebuild,
-    model::{
-        format,
-        id::{GroupId, TableId},
-    },
+    model::id::{GroupId, TableId},
 };
 
 use crate::node::{CopyRequest, Error, Node};
@@ -62,7 +59,7 @@ pub(super) async fn run(node: Node) {
 async fn due_indexes(node: &Node) -> Vec<TableId> {
     let catalog = node.catalog();
     let has_indexes = catalog.tables.values().any(|table| table.index_of.is_some());
-    if !has_indexes || catalog.format < format::REPAIRS {
+    if !has_indexes {
         return Vec::new();
     }
     indexes_to_rebuild(&catalog, &node.fresh_reports().await)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use watertable_core::{model::format, partition::Span};
+use watertable_core::partition::Span;
 use watertable_storage::{self as storage, Repair, Salvaged};
 
 use super::{
@@ -105,9 +105,7 @@ fn has_only_replica(node: &Node) -> bool {
 }
 
 fn obstacle_to_salvage(node: &Node) -> Option<&'static str> {
-    if node.catalog().format < format::REPAIRS {
-        Some("some nodes run an older version")
-    } else if !node.items().repair().can_salvage() {
+    if !node.items().repair().can_salvage() {
         Some("its engine cannot do that")
     } else if missing_bytes(node) > 0 {
         Some(NO_ROOM)

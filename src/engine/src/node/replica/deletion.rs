@@ -5,10 +5,7 @@
 
 use watertable_core::{
     catalog::Catalog,
-    model::{
-        format,
-        id::{GroupId, TableId},
-    },
+    model::id::{GroupId, TableId},
     partition::Control,
 };
 use watertable_raft::PartitionState;
@@ -23,7 +20,7 @@ pub(crate) fn due_entry(catalog: &Catalog, group: GroupId, state: &PartitionStat
     let partition = catalog.partitions.get(&group).filter(|it| !it.is_split() && state.sealed.is_none())?;
     let table = catalog.tables.get(&partition.table).filter(|table| table.deleted_ms.is_some())?;
     let is_recorded = state.open_shard().is_some() || table.is_draining();
-    (is_recorded && catalog.format >= format::LOGGED_DELETIONS && !is_logged(catalog, state))
+    (is_recorded && !is_logged(catalog, state))
         .then(|| Control::DeleteTable { cluster_id: catalog.cluster_id.clone() })
 }
 

@@ -94,8 +94,7 @@ impl ReplicaLoop {
     /// Begins an entry of changes. Only changes that become records need a salt.
     pub(in crate::node) fn new_encoder(&mut self, term: u64) -> entry::Encoder {
         let has_stream = self.term.view_type.is_some();
-        let is_salted = has_stream && self.context.catalog.borrow().format >= format::TIMELINES;
-        entry::Encoder::new(term, self.next_timestamp()).with_salt(is_salted.then_some(self.salt))
+        entry::Encoder::new(term, self.next_timestamp()).with_salt(has_stream.then_some(self.salt))
     }
 
     /// Evaluates a write; its change, if any, is added to the entry.
@@ -186,8 +185,7 @@ impl ReplicaLoop {
         indexes: &Indexes,
     ) -> Result<Option<CollectionResize>, Error> {
         let resized = CollectionResize::measure(change, indexes, &self.overlay.over(&*self.context.items));
-        let resized = resized.map_err(|error| self.on_unreadable(error))?;
-        Ok(resized.filter(|_| self.context.catalog.borrow().format >= format::COLLECTIONS))
+        resized.map_err(|error| self.on_unreadable(error))
     }
 
     /// Adds the new size of an item collection to the entry.
@@ -222,10 +220,6 @@ impl ReplicaLoop {
     }
 
     fn decision_keys(&self) -> DecisionKeys {
-        match self.format {
-            format::SPLITS.. => DecisionKeys::ByItem,
-            _ if self.context.catalog.borrow().format >= format::SPLITS => DecisionKeys::Mixed,
-            _ => DecisionKeys::Former,
-        }
+        if self.format >= format::SPLITS { DecisionKeys::ByItem } else { DecisionKeys::Mixed }
     }
 }

@@ -92,7 +92,7 @@ impl Node {
         let answer_by_ms =
             caller_deadline().filter(|_| offset_ms.is_some() && request.is_write()).map_or(0, by_its_clock);
         let begin_ms = offset_ms.map_or(0, |_| now_ms.saturating_add(hop.transit_ms));
-        let operation = request.to_message(self.catalog().format);
+        let operation = request.to_message();
         let relay_to = if hop.target == node { 0 } else { hop.target.0 };
         let message =
             CallRequest { group: group.0, operation, deadline_ms, begin_ms, id: 0, relay_to, answer_by_ms };

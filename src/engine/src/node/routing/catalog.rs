@@ -14,6 +14,7 @@ use super::{
     request::GetCatalogIndex,
     wire::{Request, ResultOf},
 };
+use crate::node::upgrade;
 use crate::node::{CatalogMachine, Error, Node};
 
 /// A request to the catalog's leader.
@@ -58,6 +59,9 @@ impl CatalogRequest for GetCatalogIndex {
 impl Node {
     /// Executes a command on the catalog.
     pub async fn command(&self, command: Command) -> Result<Outcome, Error> {
+        if !upgrade::allows(&self.catalog(), &command) {
+            return Err(upgrade::unfinished());
+        }
         // Retries are safe: a command contains all its inputs, and one that would change something twice is refused.
         match self.send_to_catalog(command, REQUEST_TIMEOUT).await? {
             (Outcome::Refused(refusal), _) => Err(refusal.into()),
@@ -99,13 +103,19 @@ impl Node {
     /// Returns once this node's copy of the catalog holds everything acknowledged before the call.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let cause = match self.send_to_catalog(GetCatalogIndex, RETRY_WINDOW).await {
-            Ok(index) if self.wait_for_catalog_index(index).await => return Ok(()),
+            Ok(index) if self.wait_for_catalog_index(index).await => return self.ensure_served().await,
             Ok(index) => format!("entry {index} is not applied yet"),
             Err(Error::Unavailable(cause)) => cause,
             Err(Error::Unknown) => "its leader did not respond".to_owned(),
             Err(error) => error.to_string(),
         };
         Err(Error::unavailable(format!("this node's copy of the catalog may be out of date: {cause}")))
+    }
+
+    /// Waits a moment for a cluster that is being founded or upgraded.
+    async fn ensure_served(&self) -> Result<(), Error> {
+        self.wait_for_catalog(RETRY_WINDOW, |catalog| upgrade::is_served(catalog)).await;
+        upgrade::is_served(&self.catalog()).then_some(()).ok_or_else(upgrade::unfinished)
     }
 
     /// Sends a request to the catalog's leader; retries while it is certain that nothing was done.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use watertable_core::{
     expression::sharing::{Dictionary, Leaf, Leaves},
-    model::format::{self, Unreadable},
+    model::format::Unreadable,
     partition::{Write, WriteAction},
 };
 
@@ -36,9 +36,9 @@ impl Leaves for AnyRequest {
 }
 
 impl AnyRequest {
-    /// Encodes it for another node of a cluster that uses this format.
-    pub(crate) fn to_message(&self, cluster_format: u8) -> Bytes {
-        if cluster_format >= format::DICTIONARIES && self.may_have_expressions() {
+    /// Encodes it for another node.
+    pub(crate) fn to_message(&self) -> Bytes {
+        if self.may_have_expressions() {
             let mut request = self.clone();
             if request.repeated_bytes() >= REPEATED_BYTES_MIN {
                 return encode(&Message::WithDictionary(Dictionary::extract(&mut request), request));
@@ -105,19 +105,12 @@ mod tests {
 
     #[test]
     fn a_message_has_each_name_and_value_once_and_its_receiver_shares_them() {
-        let message = AnyRequest::from(WriteItems(vec![write()])).to_message(format::DICTIONARIES);
+        let message = AnyRequest::from(WriteItems(vec![write()])).to_message();
         assert!(message.len() < 40_000, "{} bytes", message.len());
         let Ok(AnyRequest::Write(WriteItems(mut writes))) = AnyRequest::from_message(&message) else {
             panic!("no write")
         };
         assert_eq!(writes, [write()]);
         assert_eq!(writes.repeated_bytes(), write().repeated_bytes());
-    }
-
-    #[test]
-    fn an_older_cluster_gets_no_dictionary() {
-        let message = AnyRequest::from(WriteItems(vec![write()])).to_message(format::DICTIONARIES - 1);
-        assert!(matches!(decode(&message), Ok(AnyRequest::Write(WriteItems(writes))) if writes == [write()]));
-        assert!(AnyRequest::from_message(&message).is_ok());
     }
 }

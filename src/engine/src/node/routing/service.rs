@@ -71,9 +71,6 @@ async fn execute(node: Node, call: CallRequest) -> Result<CallResponse, Status> 
             timeout(left, execution).await.unwrap_or(Err(Error::Unknown))
         }
     };
-    // Older versions cannot decode the error `Damaged`.
-    let is_mixed = || node.catalog().format < format::REPAIRS;
-    let result = result.map_err(|error| if is_mixed() { error.or_unavailable() } else { error });
     let served_by = result.is_ok().then(|| node.running_replica(group)).flatten();
     Ok(CallResponse {
         result: result.unwrap_or_else(encode_error),
@@ -108,12 +105,12 @@ impl PeerService {
 
     /// Refuses a node that does not know the format the cluster uses: it could not apply what is in the logs.
     fn check_format(&self, address: &str, supported: u32) -> Result<(), Status> {
-        let required = u32::from(self.node.catalog().format.max(format::OLDEST));
+        let required = u32::from(self.node.catalog().format.max(format::SERVED_MIN));
         if supported >= required {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "the node at {address} knows formats up to {supported}, and this cluster uses {required}: start it with the version of \
+            "the node at {address} knows formats up to {supported}, and this cluster needs {required}: start it with the version of \
              Watertable that the others run, {}",
             env!("CARGO_PKG_VERSION")
         )))

@@ -83,11 +83,7 @@ impl CatalogRequest for TurnRequest {
 
 impl Node {
     /// Tells the catalog's leader which phase a call is in. Returns whether the call has a turn; if not, only after a while.
-    /// Version 0.2 grants no turns: while it is in the cluster, every call has one.
     pub(crate) async fn request_turn(&self, request: TurnRequest) -> Result<bool, Error> {
-        if self.catalog().format < format::TURNS {
-            return Ok(true);
-        }
         self.send_to_catalog(request, REQUEST_TIMEOUT).await
     }
 

@@ -156,9 +156,6 @@ async fn check_partition(node: &Node, group: GroupId, is_urgent: bool) -> Vec<Gr
         if partition.is_split() {
             return if began_split { Vec::new() } else { partition.children().to_vec() };
         }
-        if catalog.format < format::REPAIRS {
-            break;
-        }
         if compare(node, group, partition.holders(), is_urgent).await {
             return Vec::new();
         }

@@ -166,15 +166,13 @@ fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) ->
         || node.catalog().tables.get(&cut.replica.table).is_none_or(|table| table.deleted_ms.is_some());
     // Learners may wait for the first cut.
     let is_awaited = node.is_encrypted() && cut_limit(flushed).is_none();
-    // An older version that rebuilds a replica needs the sender's floor to be as high as its own.
-    let has_older_nodes = node.catalog().format < format::COMPRESSION;
     let was_shed =
         node.catalog().tables.get(&cut.replica.table).is_some_and(|table| table.backlog.since_ms > 0);
     let is_shedding = was_shed && super::backlog::room_bytes(node) == 0;
     let delay = node.items().flush_delay().min(node.shared.erase_within.flush_wait());
     if may_be_discarded {
         Duration::ZERO
-    } else if node.shared.log.is_full() || is_shedding || has_older_nodes || may_rest || is_awaited {
+    } else if node.shared.log.is_full() || is_shedding || may_rest || is_awaited {
         pause
     } else if state.shards.is_empty() {
         pause.max(delay)

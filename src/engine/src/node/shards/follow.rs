@@ -210,11 +210,6 @@ impl ServedReaders {
 }
 
 impl Node {
-    /// Whether the logs keep the progress of readers. Until all nodes support that, the catalog does.
-    pub(crate) fn logs_store_checkpoints(&self) -> bool {
-        self.shared.catalog.borrow().format >= format::PROGRESS
-    }
-
     /// Sets the progress of a reader that this node serves; `None`: it no longer serves the reader.
     pub(crate) fn set_served_checkpoint(
         &self,

@@ -70,7 +70,7 @@ impl IndexReads {
     /// Notes that this node reads an index, and tells the other nodes if that is due.
     pub(super) fn on_read(&self, node: &Node, index: TableId) {
         self.record(index);
-        if self.announced.has(index) || node.catalog().format < format::INDEX_READS {
+        if self.announced.has(index) {
             return;
         }
         self.announced.add(index, ANNOUNCE_INTERVAL);

@@ -90,7 +90,7 @@ impl<'a> Offloaded<'a> {
         let is_kept =
             catalog.archive.kept_after(self.offload.history, self.group).is_some_and(|after| after < index);
         let is_lost = matches!(error, objects::Error::Missing(_) | objects::Error::Damaged(..));
-        if !is_kept || !is_lost || catalog.format < format::MISSING_RECORDS {
+        if !is_kept || !is_lost {
             return unavailable;
         }
         Error::MissingRecords(format!(

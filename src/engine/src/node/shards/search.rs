@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use watertable_core::{
     catalog::{ShardKey, Stream, StreamStatus, Table},
     model::misdated::{MisdatedSpan, MisdatedSpans},
-    model::{format, id::GroupId, limits::RECORDS_PER_PAGE_MAX},
+    model::{id::GroupId, limits::RECORDS_PER_PAGE_MAX},
     search::{Order, Stretch},
     stream::{CLOCK_OFFSET_MS_MAX, Cursor, Mark, RecordBuilder, Start, StreamArn},
 };
@@ -176,7 +176,6 @@ impl StreamSearch {
     /// Knows all partitions that had acknowledged a write before the call.
     pub(crate) async fn open(node: &Node, arn: &StreamArn) -> Result<Self, Error> {
         node.catch_up().await?;
-        node.require_format(format::UNDO, "searches and undos")?;
         let resolved = node.find_stream(&node.catalog(), arn)?;
         if resolved.table().stream_status(resolved.stream()?) == StreamStatus::Enabling {
             return Err(Error::unavailable("the stream is still being turned on"));

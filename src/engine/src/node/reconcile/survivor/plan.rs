@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use watertable_core::{
     catalog::{Catalog, Partition},
-    model::{format, id::NodeId},
+    model::id::NodeId,
 };
 
 use crate::node::{Error, Inventory, handle::ReplicaView};
@@ -61,9 +61,6 @@ fn lost_descendants(
     inventories: &Inventories,
     parent: &Partition,
 ) -> Option<Vec<Partition>> {
-    if parent.is_split_complete() && catalog.format < format::RECOVERED_SPLITS {
-        return None;
-    }
     let mut lost = Vec::new();
     for group in parent.children() {
         let child =
@@ -110,6 +107,7 @@ fn ensure_started(
 
 #[cfg(test)]
 mod tests {
+    use watertable_core::model::format;
     use watertable_core::{
         catalog::Split,
         model::{
