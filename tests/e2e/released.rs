@@ -4,9 +4,9 @@
 //!
 //! | in `golden` | what | test |
 //! |---|---|---|
-//! | `VERSION/NAME.tar.gz`, `.json` | the directories of killed nodes, and what the release answered before | [`directories`], [`failed_start`] |
+//! | `VERSION/NAME.tar.gz`, `.json` | the directories of killed nodes, and what the release answered before | [`directories`] |
 //! | `VERSION/backups.tar.gz` | an archive that the release wrote | [`backups`] |
-//! | `VERSION/surface/` | flags, configuration keys, metrics, routes, protos, the JSON of commands | [`surface`] |
+//! | `VERSION/surface/` | since 0.5: flags, configuration keys, metrics, routes, protos, the JSON of commands | [`surface`] |
 //! | `format-N.tar.gz`, `.json` | a directory for each stored format, including those between releases | [`formats`] |
 //! | `backups-N.tar` | an archive with backups, in each version of its format | [`backups`] |
 
@@ -16,7 +16,6 @@ mod backups;
 mod compare;
 mod deployment;
 mod directories;
-mod failed_start;
 mod formats;
 mod function;
 mod golden;

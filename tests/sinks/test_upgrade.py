@@ -45,22 +45,18 @@ def upgrade(node):
     node.restart()
 
 
-def test_a_sink_goes_on_before_and_after_its_node_is_upgraded(old_program, old_node, destination):
+def test_a_sink_goes_on_after_its_node_is_upgraded(old_program, old_node, destination):
     table = Table(old_node, *numbered(5, n=1))
     flags = [*plain(destination), *(["--column", "n:integer"] if isinstance(destination, Postgres) else [])]
     assert " 5 items copied" in old_sink(old_program, table, destination, *flags).stdout
 
-    table.put({"id": "new sink", "n": 2})
-    assert " 0 items copied, 1 change" in table.sink(destination, *flags)
-    table.put({"id": "old sink again", "n": 3})
-    assert " 0 items copied, 1 change" in old_sink(old_program, table, destination, *flags).stdout
     table.delete(id="000")
     upgrade(old_node)
     assert " 0 items copied, 1 change" in table.sink(destination, *flags)
     assert table.is_mirrored(destination)
     assert old_node.run("consumer", "list", table).count("sink-") == 1
     if isinstance(destination, Nats):
-        assert len(destination.messages(table)) == 8
+        assert len(destination.messages(table)) == 6
 
 
 def test_an_old_mirror_gets_its_failures_back_and_is_watched(old_program, node, mirror):

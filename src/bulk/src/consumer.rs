@@ -8,8 +8,7 @@ use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use watertable_client::{
-    Client, Code, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart,
-    OpenConsumer,
+    Client, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerShard, ConsumerStart, OpenConsumer,
 };
 use watertable_core::model::TableName;
 use watertable_terminal::backlog::Backlog;
@@ -214,12 +213,7 @@ async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Res
         ConsumerStart::Position | ConsumerStart::Snapshot => {
             rewind_by_position(client, table, name, to).await?
         }
-        start => match client.rewind_consumer(table, name, start, to.1).await {
-            Err(error) if error.code() == Code::Unimplemented => {
-                rewind_by_position(client, table, name, to).await?
-            }
-            moved => moved?,
-        },
+        start => client.rewind_consumer(table, name, start, to.1).await?,
     };
     if goes_back && client.list_streams(Some(table)).await.is_ok_and(|streams| streams.len() > 1) {
         eprintln!("warning: the records of the table's earlier streams are not read again");
@@ -227,7 +221,7 @@ async fn rewind(client: &Client, table: &TableName, name: &str, to: From) -> Res
     Ok(consumer)
 }
 
-/// A member that joins with a position moves its consumer, also on nodes of 0.3. A new consumer, which lives for a moment, gives
+/// A member that joins with a position moves its consumer. A new consumer, which lives for a moment, gives
 /// the position of any other start.
 async fn rewind_by_position(
     client: &Client,

@@ -12,7 +12,7 @@ use futures::{TryStreamExt, future::LocalBoxFuture};
 use serde_json::json;
 use tokio::time::Instant;
 use watertable_client::{
-    Client, Code, Delivery, EventName, Record, RecordSelection, Scan, Search, SequenceNumber, Start,
+    Client, Delivery, EventName, Record, RecordSelection, Scan, Search, SequenceNumber, Start,
     StreamViewType, Subscription,
 };
 use watertable_core::model::{Item, ItemKey, KeySchema, TableName};
@@ -72,7 +72,7 @@ async fn verify(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let mut subscription = client.subscribe(&arn, Start::TrimHorizon, BTreeMap::new()).await?;
     let mut fold = Fold::new(table.key.clone(), view);
     // This comes after the subscription has begun, so that it knows of every trim before the first record.
-    fold.complete_from_ms = complete_from_ms(&client, &arn).await?.filter(|ms| *ms > table.created_ms);
+    fold.complete_from_ms = Some(complete_from_ms(&client, &arn).await?).filter(|ms| *ms > table.created_ms);
     let mut catch_up = CatchUp::new(global.timeout);
     while !subscription.caught_up() {
         match catch_up.next(&mut subscription).await? {
@@ -109,14 +109,11 @@ async fn verify(global: &Global, arguments: Arguments) -> Result<(), Error> {
     report(global.output, &table.name, &fold, items.len(), &differences.collect::<Vec<_>>())
 }
 
-/// The time from which on the stream has all changes, ms since 1970. `None`: the nodes are too old to tell.
-async fn complete_from_ms(client: &Client, arn: &str) -> Result<Option<u64>, Error> {
+/// The time from which on the stream has all changes, ms since 1970.
+async fn complete_from_ms(client: &Client, arn: &str) -> Result<u64, Error> {
     let selection = Some(RecordSelection { by_log_time: true, ..RecordSelection::default() });
     let first = Search { stream_arn: arn.to_owned(), selection, limit: 1, ..Search::default() };
-    match client.search_records(&first).await {
-        Err(error) if error.code() == Code::Unimplemented => Ok(None),
-        page => Ok(Some(page?.complete_from_ms)),
-    }
+    Ok(client.search_records(&first).await?.complete_from_ms)
 }
 
 /// A key that changed, and its new item; `None` if it was deleted.

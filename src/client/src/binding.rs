@@ -12,7 +12,7 @@ use watertable_wire::rpc::continues_cluster;
 #[derive(Default)]
 pub(super) struct Binding {
     cluster: Option<AsciiMetadataValue>,
-    /// Whether any node has answered. Those of version 0.3 and earlier name no cluster.
+    /// Whether any node has answered. What stands between it and the client may name no cluster.
     has_answer: bool,
     /// The addresses that have answered for other clusters since this one last answered.
     strangers: BTreeSet<String>,

@@ -79,7 +79,7 @@ impl Leaders {
 impl Leader {
     /// Whether a call may travel in a bundle.
     pub(super) fn takes(&self, method: Method, request: &Bytes) -> bool {
-        operation(method).is_some() && request.len() <= BUNDLED_REQUEST_BYTES_MAX && self.node.knows_bundles()
+        operation(method).is_some() && request.len() <= BUNDLED_REQUEST_BYTES_MAX
     }
 
     /// Adds a call to the open bundle. If there is none, or it is full, returns a new one for the caller to send.
@@ -146,20 +146,24 @@ impl Client {
         while let Some(call) = open.recv().await {
             calls.extend((!call.reply.is_closed()).then_some(call));
         }
-        if calls.len() > 1 {
-            let Some(answered) = self.attempt_together(node, &mut calls).await else { return };
-            match answered {
-                Ok(answers) => {
-                    let answered = calls.into_iter().zip(answers);
-                    return answered.for_each(|(call, answer)| drop(call.reply.send(result_of(answer))));
-                }
-                Err(failure) if is_of_older_node(&failure) => node.lacks_bundles(),
-                Err(failure) => {
-                    return calls.into_iter().for_each(|call| drop(call.reply.send(Err(failure.clone()))));
-                }
+        if calls.len() <= 1 {
+            if let Some(call) = calls.pop() {
+                self.attempt_alone(node, call).await;
             }
+            return;
         }
-        join_all(calls.into_iter().map(|call| self.attempt_alone(node, call))).await;
+        match self.attempt_together(node, &mut calls).await {
+            Some(Ok(answers)) => {
+                calls
+                    .into_iter()
+                    .zip(answers)
+                    .for_each(|(call, answer)| drop(call.reply.send(result_of(answer))));
+            }
+            Some(Err(failure)) => {
+                calls.into_iter().for_each(|call| drop(call.reply.send(Err(failure.clone()))))
+            }
+            None => {}
+        }
     }
 
     async fn attempt_alone(&self, node: &Arc<Node>, mut call: Call) {
@@ -206,12 +210,6 @@ fn result_of(answer: v1::BundledAnswer) -> Result<Bytes, Failure> {
         Code::Ok => Ok(answer.response),
         code => Err(Status::with_details(code, answer.message, answer.details).into()),
     }
-}
-
-/// Whether a node has refused a bundle as an operation that it does not know. It denies those to keys with a policy.
-fn is_of_older_node(failure: &Failure) -> bool {
-    failure.sent == Sent::Answered
-        && matches!(failure.answer.code, Code::Unimplemented | Code::PermissionDenied)
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub(super) struct ConsumerCall {
     unsent: VecDeque<Request>,
     /// What has arrived and is not handed out yet.
     arrived: VecDeque<Arrival>,
-    /// Whether the node waits for a pull before each batch. Nodes of version 0.4 do not.
+    /// Whether the node waits for a pull before each batch.
     is_pulled: bool,
     /// Whether a pull is not answered yet.
     is_pulling: bool,

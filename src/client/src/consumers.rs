@@ -378,14 +378,6 @@ impl Consumption {
         let _ = tokio::time::timeout(self.reopening.client.shared.options.deadline, link.close()).await;
     }
 
-    /// Like `leave`, and the next read joins at another node.
-    pub(super) async fn leave_node(&mut self) {
-        if let Some(link) = &self.link {
-            self.reopening.avoid(link.node.clone());
-        }
-        self.leave().await;
-    }
-
     /// Sends a message to the node, unless the call is broken.
     pub async fn send(&mut self, request: consume_request::Request) {
         if let Some(link) = &mut self.link {

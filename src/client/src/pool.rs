@@ -23,8 +23,6 @@ use super::error::{Error, Kind};
 
 const DOWN_MIN: Duration = Duration::from_millis(500);
 const DOWN_MAX: Duration = Duration::from_secs(30);
-/// After this time, a node may run a newer version.
-const UPGRADE: Duration = Duration::from_secs(60);
 /// How long a node counts as slow after it was.
 pub(super) const SLOW_FOR: Duration = Duration::from_secs(10);
 /// How often to ask the cluster for its nodes.
@@ -46,24 +44,11 @@ pub(super) struct Node {
     silences: AtomicU32,
     /// Until when to skip the node, in milliseconds since the pool was created; 0: do not skip it.
     down_until_ms: AtomicU64,
-    /// When it last refused a bundle.
-    refused_bundle: Mutex<Option<Instant>>,
-    /// When it was last slow to answer one.
+    /// When it was last slow to answer a bundle.
     slow: Mutex<Option<Instant>>,
 }
 
 impl Node {
-    /// Whether to send it bundles.
-    pub(super) fn knows_bundles(&self) -> bool {
-        let refused = self.refused_bundle.lock().expect("nothing panics while holding it");
-        refused.is_none_or(|at| at.elapsed() > UPGRADE)
-    }
-
-    /// Notes that it runs a version without bundles.
-    pub(super) fn lacks_bundles(&self) {
-        *self.refused_bundle.lock().expect("nothing panics while holding it") = Some(Instant::now());
-    }
-
     /// Whether it has lately been slow to answer a bundle.
     pub(super) fn is_slow(&self) -> bool {
         self.slow.lock().expect("nothing panics while holding it").is_some_and(|at| at.elapsed() < SLOW_FOR)
@@ -192,7 +177,6 @@ impl Pool {
             turn: AtomicUsize::new(0),
             silences: AtomicU32::new(0),
             down_until_ms: AtomicU64::new(0),
-            refused_bundle: Mutex::default(),
             slow: Mutex::default(),
         }))
     }
@@ -276,11 +260,6 @@ impl Pool {
     /// Whether only the given nodes may be called; see [`Binding::has_left`].
     pub(super) fn has_left_cluster(&self) -> bool {
         self.binding().has_left()
-    }
-
-    /// How many nodes are known, with the reserve.
-    pub(super) fn node_count(&self) -> usize {
-        self.addresses().len() + self.reserve().len()
     }
 
     /// Notes the cluster that a node's answer names. Errors: it is another one; says so to people.

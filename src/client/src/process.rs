@@ -3,10 +3,10 @@
 //! The node keeps the order (`CONSUMER_DELIVERY_SEQUENTIAL`): it sends one batch for each free worker, never two of one shard,
 //! and repeats a batch that is given back. This loop only runs the handlers, and tells the node how they have ended.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use watertable_wire::rpc::wire::v1::{self, consume_request::Request, consume_response::Response};
+use watertable_wire::rpc::wire::v1::{consume_request::Request, consume_response::Response};
 
 use super::{Client, ConsumedBatch, ConsumerDelivery, Consumption, Error, Kind, OpenConsumer, Transaction};
 
@@ -14,8 +14,6 @@ use super::{Client, ConsumedBatch, ConsumerDelivery, Consumption, Error, Kind, O
 const BATCH_RECORDS: u32 = 1000;
 /// The same with transactions, which have at most 100 actions: one for each record, and the acknowledgement.
 const TRANSACTION_BATCH_RECORDS: u32 = 99;
-/// The pause before the nodes are tried again, if all are too old.
-const OLD_NODE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Any error of a handler.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
@@ -194,7 +192,7 @@ impl Processor {
                     self.settle(&mut member, batch, outcome).await
                 }
                 message = member.consumption.next_undecoded(), if running.len() < self.workers => {
-                    match self.on_message(&mut member, message).await {
+                    match self.on_message(&mut member, message) {
                         Ok(Step::Handle(batch)) => {
                             running.push(finish(handler(batch.clone()), batch, self.open.transactions));
                             Ok(())
@@ -233,13 +231,13 @@ impl Processor {
         Ok(())
     }
 
-    async fn on_message(
+    fn on_message(
         &self,
         member: &mut Member,
         message: Result<Option<Response>, Error>,
     ) -> Result<Step, ProcessError> {
         match message {
-            Ok(Some(Response::Opened(opened))) => self.on_opened(member, &opened).await,
+            Ok(Some(Response::Opened(_))) => self.on_opened(member),
             Ok(Some(Response::Assigned(_) | Response::Revoked(_))) => Ok(Step::Wait),
             Ok(Some(Response::Batch(batch))) if (batch.gap || batch.recovered) && !self.skips_gaps => {
                 Err(ProcessError::Gap)
@@ -254,31 +252,14 @@ impl Processor {
         }
     }
 
-    async fn on_opened(
-        &self,
-        member: &mut Member,
-        opened: &v1::ConsumerOpened,
-    ) -> Result<Step, ProcessError> {
+    fn on_opened(&self, member: &mut Member) -> Result<Step, ProcessError> {
         // The cluster's position may be older than the one that the program has saved.
         if self.open.positions && member.joined_call.is_some() {
             let why = "the consumer was interrupted: join it again at the position that is saved";
             return Err(Error::local(Kind::Unavailable, why).into());
         }
-        if opened.delivery() == ConsumerDelivery::Sequential {
-            member.on_joined();
-            return Ok(Step::Wait);
-        }
-        // During an upgrade, another node may be new enough.
-        member.consumption.leave_node().await;
-        member.old_nodes += 1;
-        if member.old_nodes < self.client.shared.pool.node_count() {
-            return Ok(Step::Wait);
-        }
-        member.old_nodes = 0;
-        let why = "`process` needs a node of Watertable 0.5 or later: upgrade the cluster";
-        let step = self.on_outage(member, Error::local(Kind::Unavailable, why))?;
-        tokio::time::sleep(OLD_NODE_PAUSE).await;
-        Ok(step)
+        member.on_joined();
+        Ok(Step::Wait)
     }
 
     fn on_outage(&self, member: &Member, error: Error) -> Result<Step, ProcessError> {
@@ -355,19 +336,16 @@ struct Member {
     pulls: usize,
     /// Whether handlers of an earlier call may still be running. The node could send their shards again, so nothing is pulled.
     awaits_handlers: bool,
-    /// How many nodes in a row were too old.
-    old_nodes: usize,
 }
 
 impl Member {
     fn new(consumption: Consumption) -> Self {
-        Self { consumption, joined_call: None, pulls: 0, awaits_handlers: false, old_nodes: 0 }
+        Self { consumption, joined_call: None, pulls: 0, awaits_handlers: false }
     }
 
     fn on_joined(&mut self) {
         self.joined_call = self.consumption.call_number();
         self.pulls = 0;
-        self.old_nodes = 0;
         self.awaits_handlers = true;
     }
 

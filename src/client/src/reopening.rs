@@ -43,12 +43,6 @@ impl Reopening {
         self.heard = Instant::now();
     }
 
-    /// Has the call opened at other nodes for a while.
-    pub(super) fn avoid(&mut self, node: Arc<Node>) {
-        self.client.shared.pool.was_silent(&node);
-        self.avoid = Some(node);
-    }
-
     /// The call could not be opened at this node. Pauses before the next attempt. Errors: the failure, if it is final.
     pub(super) async fn refused(&mut self, node: Arc<Node>, failure: Failure) -> Result<(), Error> {
         if failure.is_silence() {

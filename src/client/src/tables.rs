@@ -267,7 +267,7 @@ impl Client {
         }
         let is_untrusted = matches!(&reply, Some(Err(status)) if is_of_tls(status));
         match self.status_in(&node, reply) {
-            Ok(status) => Ok(status.cluster_id), // of a node before version 0.4
+            Ok(status) => Ok(status.cluster_id),
             Err(error) if is_untrusted => Err(Error::local(Kind::Rejected, error.to_string())),
             Err(error) => Err(error),
         }

@@ -19,27 +19,8 @@ use crate::{
     escape::{Escaping, escape},
 };
 
-/// The packages of version 0.3; [`MOVED`] leads to the others. Log lines name the package and the module that they are from.
-const PACKAGES: [&str; 5] = ["core", "wire", "engine", "apis", "commands"];
-/// Modules that are in other packages than in version 0.3: their targets there, and their targets now.
-const MOVED: [(&str, &str); 16] = [
-    ("watertable_commands::bench", "watertable_bench"),
-    ("watertable_commands::cli::node", "watertable_daemon"),
-    ("watertable_commands::terminal", "watertable_terminal"),
-    ("watertable_engine::archive", "watertable_archive"),
-    ("watertable_engine::encryption", "watertable_encryption"),
-    ("watertable_engine::http_client", "watertable_net::http_client"),
-    ("watertable_engine::import", "watertable_import"),
-    ("watertable_engine::log", "watertable_log"),
-    ("watertable_engine::objects", "watertable_objects"),
-    ("watertable_engine::peers", "watertable_net::peers"),
-    ("watertable_engine::platform", "watertable_platform"),
-    ("watertable_engine::raft", "watertable_raft"),
-    ("watertable_engine::runtime", "watertable_runtime"),
-    ("watertable_engine::storage", "watertable_storage"),
-    ("watertable_engine::tls", "watertable_net::tls"),
-    ("watertable_wire::client", "watertable_client"),
-];
+/// The packages whose modules a filter may name without the package. Log lines name both.
+const PACKAGES: [&str; 6] = ["core", "wire", "net", "engine", "apis", "commands"];
 /// What else logs.
 const OTHER_TARGETS: [&str; 12] = [
     "audit", "axum", "fjall", "h2", "hyper", "lsm_tree", "mio", "openraft", "rustls", "sled", "tonic",
@@ -106,10 +87,7 @@ impl<'a> Filter<'a> {
         }
         // Audit events are logged at any level, unless the filter says `audit=off`.
         let mut directives = vec!["audit=info".to_owned()];
-        let given: Vec<String> = known.into_iter().flat_map(in_any_package).collect();
-        // Of two directives for one target the last counts, so those that are given come after those that are derived.
-        directives.extend(MOVED.into_iter().flat_map(|(old, new)| for_moved_module(&given, old, new)));
-        directives.extend(given);
+        directives.extend(known.into_iter().flat_map(in_any_package));
         // Silence openraft: we log what matters ourselves.
         directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
         // It calls a merge that a clean stop gives up an error. The store logs those that fail.
@@ -132,38 +110,12 @@ fn is_known(word: &str) -> bool {
     !word.contains('[') && (is_module || word.contains('=') || word.parse::<LevelFilter>().is_ok())
 }
 
-/// The target of a directive, and the rest: `=` and a level, or nothing.
-fn split_level(directive: &str) -> (&str, &str) {
-    directive.split_at(directive.find('=').unwrap_or(directive.len()))
-}
-
 /// The directives for a word, so that nobody has to know which package a module is in.
 fn in_any_package(word: &str) -> Vec<String> {
     let Some(module) = word.strip_prefix("watertable::") else { return vec![word.to_owned()] };
-    let (path, level) = split_level(module);
-    if path == "api" || path.starts_with("api::") {
-        // The module of version 0.1 that held the protocols and the operations.
-        return vec![format!("watertable_apis{level}"), format!("watertable_engine::operations{level}")];
-    }
     let mut directives = PACKAGES.map(|package| format!("watertable_{package}::{module}")).to_vec();
     directives.push(format!("watertable_{module}"));
-    if path == "rpc" {
-        // Version 0.2 had the connections between nodes there.
-        directives.push(format!("watertable_engine::peers{level}"));
-    }
     directives
-}
-
-/// The directives that select the module `new` as the given ones selected it by its `old` target. Targets are prefixes, and
-/// the longest one counts.
-fn for_moved_module(given: &[String], old: &str, new: &str) -> Vec<String> {
-    let given = || given.iter().map(|directive| split_level(directive));
-    let names_new = given().any(|(target, _)| new.starts_with(target) && !old.starts_with(target));
-    let around = given().filter(|(target, _)| old.starts_with(target) && !new.starts_with(target));
-    let whole = around.max_by_key(|(target, _)| target.len()).filter(|_| !names_new);
-    let within =
-        given().filter_map(|(target, level)| Some(format!("{new}{}{level}", target.strip_prefix(old)?)));
-    whole.map(|(_, level)| format!("{new}{level}")).into_iter().chain(within).collect()
 }
 
 #[cfg(test)]
@@ -183,7 +135,7 @@ mod tests {
         assert!(!node.would_enable("watertable_raft::group", &Level::DEBUG));
         assert!(node.would_enable("watertable_raft::group", &Level::INFO));
         assert!(!node.would_enable("openraft::core", &Level::ERROR));
-        let own = shown("watertable::cli=trace");
+        let own = shown("watertable::daemon=trace");
         assert!(own.would_enable(module_path!(), &Level::TRACE), "{}", module_path!());
         assert!(own.would_enable("audit", &Level::INFO));
         assert!(!shown("info,audit=off").would_enable("audit", &Level::INFO));
@@ -196,35 +148,11 @@ mod tests {
             ("log::writer", "watertable_log::writer"),
             ("peers", "watertable_net::peers::calls"),
             ("net", "watertable_net::tls"),
-            ("rpc", "watertable_net::peers"),
         ] {
             let targets = shown(&format!("warn,watertable::{module}=debug"));
             assert!(targets.would_enable(target, &Level::DEBUG), "{module}");
             assert!(!targets.would_enable("watertable_log::keeper", &Level::INFO), "{module}");
         }
-    }
-
-    #[test]
-    fn filters_of_version_0_3_work() {
-        for filter in [
-            "watertable_engine::raft=error,watertable_engine::log::writer=off,watertable_engine=debug,watertable=warn",
-            "watertable=warn,watertable_engine=debug,watertable_engine::log::writer=off,watertable_engine::raft=error",
-        ] {
-            let targets = shown(filter);
-            assert!(targets.would_enable("watertable_log::keeper", &Level::DEBUG), "{filter}");
-            assert!(targets.would_enable("watertable_net::tls", &Level::DEBUG), "{filter}");
-            assert!(!targets.would_enable("watertable_log::writer", &Level::ERROR), "{filter}");
-            assert!(!targets.would_enable("watertable_raft::group", &Level::WARN), "{filter}");
-            assert!(!targets.would_enable("watertable_client", &Level::INFO), "{filter}");
-        }
-    }
-
-    #[test]
-    fn a_new_package_is_not_overridden_by_the_one_that_it_came_from() {
-        let targets = shown("watertable_net=off,watertable_log=warn,watertable_engine=debug");
-        assert!(!targets.would_enable("watertable_net::peers", &Level::ERROR));
-        assert!(!targets.would_enable("watertable_log::writer", &Level::INFO));
-        assert!(targets.would_enable("watertable_raft::group", &Level::DEBUG));
     }
 
     #[test]
@@ -234,9 +162,8 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_version_0_1_work() {
+    fn a_word_is_a_level_or_a_module() {
         assert!(shown("info,h2").would_enable("h2::codec", &Level::TRACE));
-        assert!(shown("warn,watertable::api=debug").would_enable("watertable_apis::grpc", &Level::DEBUG));
         let filter = Filter::parse("info,fjall,nothing,[span{a=1}]=debug").expect("a good filter");
         assert_eq!(filter.unknown, ["nothing", "[span{a=1}]=debug"]);
         assert_eq!(filter.targets.default_level(), Some(LevelFilter::INFO));

@@ -181,7 +181,7 @@ impl Proxy {
                     is_ready = answer.status().is_success();
                     is_in_minority = answer.headers().contains_key(MINORITY_HEADER);
                     let cluster = answer.headers().get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
-                    named = cluster.map_or(Answer::Unnamed, |id| Answer::Of(id.to_owned()));
+                    named = cluster.map_or(Answer::Silent, |id| Answer::Of(id.to_owned()));
                     answer.collect().await?; // an answer that is dropped counts as an abuse of the connection
                 }
                 let ready = is_ready.then(|| ReadyNode { connection: node.clone(), is_in_minority });

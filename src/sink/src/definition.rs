@@ -155,13 +155,6 @@ impl Selection {
             && includes(earlier, self)
     }
 
-    /// Whether it has only options that version 0.4 knows.
-    pub(crate) fn is_of_version_0_4(&self) -> bool {
-        let Self { filters, columns, format, .. } = self.clone();
-        let has_known_types = columns.iter().all(|column| column.units_per_second().is_none());
-        has_known_types && *self == Self { filters, columns, format, ..Self::default() }
-    }
-
     /// The name that the destination has for an attribute.
     pub(crate) fn name_of<'a>(&'a self, attribute: &'a AttributeName) -> &'a AttributeName {
         self.renamed.get(attribute).unwrap_or(attribute)

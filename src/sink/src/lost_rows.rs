@@ -4,7 +4,7 @@
 //! and retried after it, is in neither the stream nor the failure table. So the sink counts its retries in two places: in the
 //! progress, which a restore takes back, and in the cluster. The cluster has the count before a failure is deleted.
 
-use watertable_client::{Client, Code};
+use watertable_client::Client;
 
 use crate::{Address, Error, destination::Destination, progress::Progress};
 
@@ -16,13 +16,10 @@ pub(crate) struct RetryCount<'a> {
 }
 
 impl RetryCount<'_> {
-    /// Raises the stored count to `count`, and returns the stored count. `None`: the consumer is new, or some nodes are of version 0.4.
+    /// Raises the stored count to `count`, and returns the stored count. `None`: the consumer is new.
     async fn exchange(self, progress: &Progress, count: Option<u64>) -> Result<Option<u64>, Error> {
         let consumer = self.address.consumer(&progress.id);
-        match self.client.count_sink_retries(&progress.table.name, &consumer, count).await {
-            Err(error) if error.code() == Code::Unimplemented => Ok(None),
-            stored => Ok(stored?),
-        }
+        Ok(self.client.count_sink_retries(&progress.table.name, &consumer, count).await?)
     }
 
     /// Stores the count of a progress in the cluster.

@@ -5,9 +5,8 @@ use watertable_core::model::TableName;
 
 use crate::{Error, change::Key, definition::Table, suspects::SavedSuspects};
 
-/// The form that version 0.4 has, and the form with options that 0.4 would ignore.
-const FIRST_VERSION: u32 = 1;
-const NEWEST_VERSION: u32 = 2;
+/// The form in which progress is saved. Earlier forms lack only members that have defaults.
+const VERSION: u32 = 2;
 
 /// How far a destination has a table. It is saved there as JSON, so its names stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +78,7 @@ pub(crate) struct DueCopy {
 impl Progress {
     pub(crate) fn new(table: &Table) -> Self {
         Self {
-            version: FIRST_VERSION,
+            version: VERSION,
             id: random_id(),
             table: table.clone(),
             copy: 0,
@@ -159,15 +158,12 @@ impl Progress {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let tables = [&self.table, self.expected_table()];
-        let is_old_form = tables.iter().all(|table| table.selection.is_of_version_0_4());
-        let version = if is_old_form { FIRST_VERSION } else { NEWEST_VERSION };
-        serde_json::to_string(&Self { version, ..self.clone() }).expect("plain values serialize")
+        serde_json::to_string(&Self { version: VERSION, ..self.clone() }).expect("plain values serialize")
     }
 
     pub(crate) fn decode(text: &str) -> Result<Self, Error> {
         let why = match serde_json::from_str::<Self>(text) {
-            Ok(progress) if progress.version <= NEWEST_VERSION => return Ok(progress),
+            Ok(progress) if progress.version <= VERSION => return Ok(progress),
             Ok(_) => "a newer version of Watertable wrote it".to_owned(),
             Err(error) => error.to_string(),
         };

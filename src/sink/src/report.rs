@@ -1,7 +1,7 @@
 //! Tells the cluster how the sink is, for `cluster status`.
 //!
 //! Each report is a write to the cluster's catalog. So a sink that keeps up reports only once, and the lag of its consumer stands
-//! for its own. A report that fails is not worth stopping for: the nodes may be of version 0.4.
+//! for its own. A report that fails is not worth stopping for.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What scripts, dashboards and generated clients depend on may grow, but nothing that was released may go or change.
+//! What scripts, dashboards and generated clients depend on may grow, but nothing that a release's manual shows may go or change.
 //!
 //! Each module describes a part of a program as a set of lines. A release's lines are in `golden/VERSION/surface`, and
 //! this version must have them all.
@@ -13,12 +13,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::golden::{Program, file_name, read, releases, write_json};
+use super::golden::{Program, file_name, read, releases_since, write_json};
+
+/// The oldest release whose programs must keep working.
+const OLDEST: (u32, u32) = (0, 5);
 
 type Lines = BTreeSet<String>;
 
 pub async fn record(program: &Program, checkout: &Path, folder: &Path) {
-    if folder.exists() {
+    if folder.exists() || program.version < OLDEST {
         return;
     }
     let (session, http) = (commands::record(program).await, http::describe(program).await);
@@ -41,7 +44,7 @@ pub async fn record(program: &Program, checkout: &Path, folder: &Path) {
 #[track_caller]
 fn assert_all_kept(name: &str, is_kept: impl Fn(&str) -> bool) {
     let mut lost = Vec::new();
-    for release in releases() {
+    for release in releases_since(OLDEST) {
         let recorded = read(&release.join("surface").join(name));
         assert!(!recorded.is_empty(), "{name} of {} is empty", file_name(&release));
         let lines = recorded.lines().filter(|line| !is_kept(line));

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
 use watertable_client::{
-    Backup, BackupRestore, Client, Code, Kind, MomentRestore, PlannedTable, RecoveryWindow, Restore,
-    RestorePlan, RestoreQuery, RestoreStatus, UnplannedTable,
+    Backup, BackupRestore, Client, Kind, MomentRestore, PlannedTable, Restore, RestorePlan, RestoreQuery,
+    RestoreStatus, UnplannedTable,
 };
 use watertable_core::{catalog::archive::cluster_of, model::TableName};
 
@@ -203,10 +203,7 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
             (tables, query)
         }
     };
-    let mut plan = match client.plan_restore(&query).await {
-        Err(error) if error.code() == Code::Unimplemented => plan_for_earlier_node(client, &query).await?,
-        plan => plan?,
-    };
+    let mut plan = client.plan_restore(&query).await?;
     if request.with_keys && plan.unarchived_access_keys > 0 {
         return Err(Error::Invalid(
             "the archive has no access keys, because it had no key of its own (--archive-key). Restore without --with-keys, and \
@@ -232,44 +229,6 @@ pub(super) async fn plan(client: &Client, request: &Request) -> Result<Plan, Err
         }
     }
     Ok(Plan { tables: plan, backup_arn: None, notes })
-}
-
-/// A node of 0.3 makes no plan. None is needed where there is nothing to choose: for tables that have one window each, in one
-/// folder.
-async fn plan_for_earlier_node(client: &Client, query: &RestoreQuery) -> Result<RestorePlan, Error> {
-    let mut windows = client.recovery_windows(None).await?;
-    windows.retain(|it| {
-        (query.table_names.is_empty() || query.table_names.contains(&it.table_name))
-            && query.from.as_ref().is_none_or(|from| it.folder == *from || cluster_of(&it.folder) == from)
-            && query.window_id.as_ref().is_none_or(|id| it.window_id == *id)
-    });
-    let names = BTreeSet::from_iter(windows.iter().map(|it| &it.table_name));
-    if let Some(table) = query.table_names.iter().find(|table| !names.contains(table)) {
-        return Err(Error::Negative(format!(
-            "the archive has no such table {table}: see `watertable backup list`"
-        )));
-    }
-    let is_plain = |first: &&RecoveryWindow| {
-        names.len() == windows.len()
-            && windows.iter().all(|it| it.folder == first.folder && (windows.len() == 1 || !it.deleted))
-    };
-    let Some(RecoveryWindow { folder, own, .. }) = windows.first().filter(is_plain).cloned() else {
-        let why = "the source is in doubt, and this node runs an earlier version: ask an upgraded one, or give --window";
-        return Err(Error::Invalid(why.to_owned()));
-    };
-    let latest_ms = windows.iter().map(|it| it.latest_ms).min().filter(|_| windows.len() > 1);
-    let time_ms = query.time_ms.or(latest_ms).unwrap_or(LATEST);
-    let planned =
-        windows.into_iter().map(|RecoveryWindow { table_name, window_id, folder, items, .. }| PlannedTable {
-            table_name,
-            window_id,
-            folder,
-            time_ms,
-            items,
-            ..PlannedTable::default()
-        });
-    let cluster = cluster_of(&folder).to_owned();
-    Ok(RestorePlan { cluster, own, tables: planned.collect(), ..RestorePlan::default() })
 }
 
 impl Plan {

@@ -14,10 +14,8 @@ use watertable_wire::rpc::continues_cluster;
 pub(super) enum Answer {
     /// The first attempt to reach it is under way.
     Awaited,
-    /// It cannot be reached.
+    /// It cannot be reached, or is no node.
     Silent,
-    /// It names no cluster, as nodes before version 0.4.
-    Unnamed,
     /// It belongs to this cluster.
     Of(String),
 }
@@ -58,7 +56,6 @@ impl Choice {
     pub(super) fn allows(&self, at: usize) -> bool {
         match &self.answers[at] {
             Answer::Awaited | Answer::Silent => false,
-            Answer::Unnamed => true,
             Answer::Of(id) => self.cluster() == Some(id),
         }
     }
@@ -145,12 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_chosen_cluster_and_nodes_that_name_none_get_requests() {
+    fn only_the_chosen_cluster_gets_requests() {
         let mut choice = Choice::new(3);
         choice.record(0, Answer::Of("x".to_owned()));
         choice.record(1, Answer::Of("y".to_owned()));
-        choice.record(2, Answer::Unnamed);
-        assert_eq!([0, 1, 2].map(|at| choice.allows(at)), [true, false, true]);
+        choice.record(2, Answer::Silent);
+        assert_eq!([0, 1, 2].map(|at| choice.allows(at)), [true, false, false]);
         assert_eq!([0, 1, 2].map(|at| choice.other_cluster_at(at)), [None, Some("y"), None]);
     }
 }

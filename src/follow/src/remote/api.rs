@@ -217,14 +217,17 @@ pub(super) struct DescribeOwnTable<'a> {
 impl Operation for DescribeOwnTable<'_> {
     const PROTOCOL: Protocol = Protocol::WATERTABLE;
     const NAME: &'static str = "Tables.DescribeTable";
-    type Response = OwnTable;
+    type Response = OwnDescription;
 }
 
-/// Version 0.2 has no wrapper around it.
+#[derive(Deserialize)]
+pub(super) struct OwnDescription {
+    pub table: OwnTable,
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct OwnTable {
-    pub table: Option<Box<OwnTable>>,
     pub retention_ms: Option<u64>,
     #[serde(default)]
     pub timeline: u64,

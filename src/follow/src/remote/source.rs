@@ -86,8 +86,7 @@ impl Source {
             return Ok(None);
         }
         match self.tables.call(&api::DescribeOwnTable { table_name }).await {
-            Ok(api::OwnTable { table: Some(table), .. }) => Ok(Some(OwnTable::of(&table))),
-            Ok(table) => Ok(Some(OwnTable::of(&table))),
+            Ok(described) => Ok(Some(OwnTable::of(&described.table))),
             Err(fault @ Fault::Unavailable(_)) => Err(fault),
             Err(Fault::Refused { .. } | Fault::Unknown(_)) => Ok(None),
         }

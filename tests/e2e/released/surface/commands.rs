@@ -9,10 +9,10 @@ use std::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Lines;
+use super::{Lines, OLDEST};
 use crate::released::compare::VOLATILE;
 use crate::released::deployment::{Deployment, documents, key_in, text};
-use crate::released::golden::{Program, file_name, parse_version, read_json, releases};
+use crate::released::golden::{Program, file_name, parse_version, read_json, releases_since};
 
 /// The files that the commands read.
 const FILES: [(&str, &str); 4] = [
@@ -126,7 +126,7 @@ async fn replay(release: &str, recorded: &[Step]) -> BTreeSet<(usize, String)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn released_commands_keep_their_exit_codes_and_json() {
     let mut lost = Vec::new();
-    for release in releases() {
+    for release in releases_since(OLDEST) {
         let recorded: Vec<Step> = read_json(&release.join("surface/commands.json"));
         let mut missing = replay(file_name(&release), &recorded).await;
         // A node leaves out what it cannot measure in time. A member that was removed is missing in every session.

@@ -8,8 +8,6 @@ use watertable_core::model::TableName;
 
 use super::{Error, Request, format_rfc3339, table_name};
 
-const OLD_NODE: &str = "this node runs a version before 0.5";
-
 /// The failure tables of the planned triggers that are not planned themselves.
 fn unplanned_failure_tables(plan: &RestorePlan) -> BTreeSet<String> {
     let is_planned = |name: &String| plan.tables.iter().any(|table| table.table_name == *name);
@@ -139,10 +137,7 @@ async fn plan_of_earlier_restore(client: &Client, table: &str) -> Result<Option<
     match client.plan_restore(&query).await {
         Ok(plan) => Ok(Some(plan)),
         Err(error)
-            if matches!(
-                error.code(),
-                Code::FailedPrecondition | Code::NotFound | Code::InvalidArgument | Code::Unimplemented
-            ) =>
+            if matches!(error.code(), Code::FailedPrecondition | Code::NotFound | Code::InvalidArgument) =>
         {
             Ok(None)
         }
@@ -170,12 +165,12 @@ pub(super) fn notes_on_plan(plan: &RestorePlan, is_of_all: bool, with_keys: bool
     notes
 }
 
-/// The fault of a restore whose node did not know that triggers can be restored.
+/// The fault of a restore that goes on without the triggers that are asked for now.
 pub(super) fn ignored_triggers(restore: &Restore, is_earlier: bool) -> Option<String> {
     let why = if is_earlier {
         "it was restored earlier, without --with-triggers"
     } else {
-        "its restore was begun without --with-triggers, or by a version before 0.5"
+        "its restore was begun without --with-triggers"
     };
     let is_ignored = restore.failure.is_none() && !restore.with_triggers;
     is_ignored.then(|| {
@@ -188,8 +183,6 @@ pub(super) fn ignored_triggers(restore: &Restore, is_earlier: bool) -> Option<St
 
 /// Restores the access keys of a cluster or a folder.
 pub(super) async fn restore_keys(client: &Client, from: &str) -> Result<RestoredAccessKeys, String> {
-    client.restore_access_keys(from).await.map_err(|error| match error.code() {
-        Code::Unimplemented => format!("the access keys were not restored: {OLD_NODE}"),
-        _ => format!("the restore of the access keys has not succeeded: {error}"),
-    })
+    let restored = client.restore_access_keys(from).await;
+    restored.map_err(|error| format!("the restore of the access keys has not succeeded: {error}"))
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
-use watertable_core::model::{format, id::GroupId};
+use watertable_core::model::id::GroupId;
 use watertable_raft::{PartitionState, read_flushed_state};
 
 use crate::node::{Node, Replica};
@@ -157,7 +157,7 @@ fn cut_limit(state: &PartitionState) -> Option<u64> {
 /// Usually that is the store's flush delay (30 minutes; none with sled). It is less if half the stream's retention is, or if
 /// `--erase-within` is short.
 /// A cut does not wait if a stream may have been discarded. It waits only for `pause` on a full disk or one that sheds a backlog, for a deleted table
-/// or a split partition, for the first cut of an encrypted log, and while the cluster has nodes of 0.3 or earlier.
+/// or a split partition, and for the first cut of an encrypted log.
 fn timeout(node: &Node, cut: &Cut, flushed: &PartitionState, pause: Duration) -> Duration {
     let state = cut.replica.state.borrow().clone();
     let shards = |state: &PartitionState| (state.newest_stream_ms, state.shards.len());
