@@ -24,9 +24,7 @@ use watertable_core::{
     access::signature::{decode_path, query_parameter, query_parameters},
     catalog::{StartingPosition, Trigger},
     delivery::{Destination, InertSettings, Settings, TIMEOUT_MS_MAX, shown_address},
-    model::format,
     stream::StreamArn,
-    tree::CollectTree,
 };
 use watertable_engine::{
     feeds::TriggerDefinition,
@@ -216,11 +214,9 @@ async fn tags(
         Method::GET => return Ok((200, json!({ "Tags": trigger.tags }))),
         Method::POST => {
             let Tagged { tags } = read(body)?;
-            tags.into_iter().map(|(key, value)| (key, Some(value))).collect_tree()
+            tags.into_iter().map(|(key, value)| (key, Some(value))).collect()
         }
-        Method::DELETE => {
-            query_parameters(query, "tagKeys").into_iter().map(|key| (key, None)).collect_tree()
-        }
+        Method::DELETE => query_parameters(query, "tagKeys").into_iter().map(|key| (key, None)).collect(),
         _ => {
             return Err(Exception("ResourceNotFoundException", 404, "there is no such operation".to_owned()));
         }

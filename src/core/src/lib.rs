@@ -19,6 +19,5 @@ pub mod partition;
 pub mod planner;
 pub mod search;
 pub mod stream;
-pub mod tree;
 pub mod undelivered;
 pub mod undo;

@@ -8,7 +8,6 @@ use watertable_core::{
     model::{AttributeName, Corrupt, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, json::Object},
     partition::{IndexLocation, IndexSize},
     stream::table_arn,
-    tree::CollectTree,
 };
 use watertable_engine::{
     node::Error,
@@ -331,7 +330,7 @@ pub(super) fn check_all_booked(updates: &[GlobalSecondaryIndexUpdate], table: &T
 
 pub(super) fn definitions_out(object: &mut Object<'_>, table: &Table) -> Result<(), Corrupt> {
     let keys: BTreeMap<&AttributeName, KeyType> =
-        table.key_attributes().map(|key| (&key.name, key.kind)).collect_tree();
+        table.key_attributes().map(|key| (&key.name, key.kind)).collect();
     object.objects("AttributeDefinitions", keys, |object, (name, kind)| {
         object.text("AttributeName", name.as_str());
         object.text("AttributeType", kind.type_name());

@@ -7,7 +7,6 @@ use watertable_core::{
     },
     model::{Corrupt, json::Object},
     stream::table_arn,
-    tree::CollectTree,
 };
 use watertable_engine::{
     guard::Guarded,
@@ -149,7 +148,7 @@ fn kept_indexes(
     let recorded = || table.indexes.iter().filter(|index| index.is_local == is_local);
     let Some(requested) = requested else { return Ok(recorded().cloned().collect()) };
     let keys = recorded().flat_map(|index| index.schema.partition.iter().chain(&index.schema.sort));
-    let defined: Definitions = keys.map(|key| (key.name.to_string(), key.kind)).collect_tree();
+    let defined: Definitions = keys.map(|key| (key.name.to_string(), key.kind)).collect();
     let unknown = |name: &str| {
         invalid_request(&format!(
             "Index {name} does not match a secondary index that existed in the source table and cannot be created during the \

@@ -5,7 +5,6 @@ use watertable_core::{
     model::{AttributeName, Corrupt, json::Object},
     partition::IndexSize,
     stream::{StreamArn, label_of, table_arn},
-    tree::CollectTree,
 };
 use watertable_engine::{
     guard::Guarded,
@@ -155,7 +154,7 @@ pub(super) async fn create(caller: &Guarded, request: CreateTable) -> Response {
                 .transpose()?,
             encryption: request.encryption.map(encryption).transpose()?,
             tags: request.tags.map(tags).transpose()?.unwrap_or_default(),
-            policies: policy.map(|policy| (None, policy)).into_iter().collect_tree(),
+            policies: policy.map(|policy| (None, policy)).into_iter().collect(),
             ..Options::default()
         },
     };

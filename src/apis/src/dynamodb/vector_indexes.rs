@@ -8,7 +8,6 @@ use watertable_core::{
         vector::{DistanceFunction, VectorSchema},
     },
     stream::table_arn,
-    tree::CollectTree,
 };
 use watertable_engine::{
     node::Error,
@@ -101,7 +100,7 @@ pub(super) fn of_update(
 /// The vector indexes of a restore that overrides them. Each requested index must be like one of the backup.
 pub(super) fn kept(table: &Definition, requested: List<VectorIndex>) -> Result<Vec<NewVectorIndex>, Error> {
     let attributes = table.vector_indexes.iter().flat_map(|index| index.schema.search_attributes());
-    let defined: Definitions = attributes.map(|key| (key.name.to_string(), key.kind)).collect_tree();
+    let defined: Definitions = attributes.map(|key| (key.name.to_string(), key.kind)).collect();
     let mut unkept: Vec<_> =
         table.vector_indexes.iter().map(|index| with_sorted_filters(&index.schema)).collect();
     let like_recorded = |requested: VectorIndexSpec| {

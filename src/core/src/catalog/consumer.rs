@@ -20,7 +20,6 @@ use crate::model::{
     id::{DueTicket, NodeId, TableId},
 };
 use crate::stream::Cursor;
-use crate::tree::CollectTree;
 
 /// Most consumers of one table. Our limit.
 pub(crate) const CONSUMERS_PER_TABLE_MAX: usize = 50;
@@ -325,7 +324,7 @@ impl Consumer {
 
     /// Assigns the shards to members: evenly, and moving as few as possible.
     fn assign(&mut self, table: &Table) {
-        let readable: BTreeSet<ShardKey> = self.readable_shards(table).into_iter().collect_tree();
+        let readable: BTreeSet<ShardKey> = self.readable_shards(table).into_iter().collect();
         // All shards of a consumer have the same upper half of the epoch, new shards too.
         let incarnation = self.shards.values().next().map_or(0, |state| state.epoch >> 32 << 32);
         for shard in &readable {
@@ -334,7 +333,7 @@ impl Consumer {
             }
         }
         let mut assigned: BTreeMap<u64, Vec<ShardKey>> =
-            self.members.keys().map(|member| (*member, Vec::new())).collect_tree();
+            self.members.keys().map(|member| (*member, Vec::new())).collect();
         let mut unassigned = Vec::new();
         for (shard, state) in &self.shards {
             let assignee =
@@ -347,7 +346,7 @@ impl Consumer {
         }
         rebalance(&mut assigned, unassigned, readable.len());
         let pairs = assigned.iter().flat_map(|(member, shards)| shards.iter().map(|it| (*it, *member)));
-        let assignees: BTreeMap<ShardKey, u64> = pairs.collect_tree();
+        let assignees: BTreeMap<ShardKey, u64> = pairs.collect();
         for (shard, state) in &mut self.shards {
             state.assignee = assignees.get(shard).copied();
             let is_held = state.owner.is_some_and(|owner| self.members.contains_key(&owner));
@@ -618,7 +617,7 @@ impl Catalog {
                 recovered_at: None,
             };
             consumer.shards =
-                positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect_tree();
+                positions.into_iter().map(|(shard, position)| (shard, initial(position))).collect();
             consumer.streams = streams.unwrap_or(consumer.streams);
         }
         // From now on, the consumer is to get what this member gets.
@@ -647,7 +646,7 @@ impl Catalog {
     /// Assigns new shards, and removes the state of streams and tables that are gone.
     pub(super) fn follow_tables(&mut self, before: &Self) {
         let mut tables: BTreeSet<TableId> =
-            self.tables.changes_since(&before.tables).into_iter().map(|(table, _)| *table).collect_tree();
+            self.tables.changes_since(&before.tables).into_iter().map(|(table, _)| *table).collect();
         tables.extend(
             self.consumers.changes_since(&before.consumers).into_iter().map(|((table, _), _)| *table),
         );

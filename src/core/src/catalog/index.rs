@@ -16,7 +16,6 @@ use crate::model::{
     AttributeName, Expiry, Index, IndexLocation, IndexSchema, Indexes, KeyAttribute, TableName,
     id::{GroupId, NodeId, TableId},
 };
-use crate::tree::CollectTree;
 
 /// The number of global indexes that a table may have. Source: Amazon DynamoDB Developer Guide, "Quotas in Amazon
 /// DynamoDB".
@@ -138,9 +137,9 @@ impl Table {
         };
         let expiry = self.expiry.clone();
         let expiry = expiry.map(|(attribute, generation)| Expiry { attribute, generation, first_hash });
-        let all = Arc::new(self.indexes.iter().map(known).collect_tree());
+        let all = Arc::new(self.indexes.iter().map(known).collect());
         let vectors = self.vector_indexes.iter().map(|(name, known)| (name.clone(), known.index.clone()));
-        let vectors = Arc::new(vectors.collect_tree());
+        let vectors = Arc::new(vectors.collect());
         Indexes { revision: self.index_revision, all, expiry, history: self.archiving.history, vectors }
     }
 

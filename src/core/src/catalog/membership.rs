@@ -22,7 +22,6 @@ use crate::model::{
     format,
     id::{GroupId, NodeId, TableId},
 };
-use crate::tree::CollectTree;
 
 /// Most partitions that [`MemberCommand::Relocate`] moves at the same time: each move copies items.
 pub const MOVES_MAX: usize = 8;
@@ -291,7 +290,7 @@ impl Catalog {
             self.partitions.insert(partition.group, partition);
         }
         let of = |table: &TableId| self.tables.get(table).and_then(|table| table.index_of).unwrap_or(*table);
-        let affected: BTreeSet<TableId> = affected.iter().map(of).collect_tree();
+        let affected: BTreeSet<TableId> = affected.iter().map(of).collect();
         for table in affected {
             self.rebuild_indexes(table, None); // they may lack entries, or have some of lost items
         }

@@ -26,7 +26,6 @@ use crate::{
         limits::CALL_RETENTION_MS,
     },
     stream::{CLOCK_OFFSET_MS_MAX, Eras, Rollover},
-    tree::CollectTree,
 };
 
 /// How far the split of a partition is.
@@ -404,7 +403,7 @@ impl Table {
 /// Into how many pieces each range is cut, so that there are `count` in all and the widest is as narrow as it can be.
 fn share_out(ranges: &[HashRange], count: u32) -> Vec<u32> {
     let mut pieces = vec![1; ranges.len()];
-    let mut widest: BTreeSet<(u128, usize)> = ranges.iter().map(HashRange::width).zip(0..).collect_tree();
+    let mut widest: BTreeSet<(u128, usize)> = ranges.iter().map(HashRange::width).zip(0..).collect();
     for _ in ranges.len()..count as usize {
         let Some((_, at)) = widest.pop_last() else { break };
         pieces[at] += 1;

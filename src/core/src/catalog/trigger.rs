@@ -17,7 +17,6 @@ use crate::model::{
     limits::TABLE_NAME_LEN_MAX,
 };
 use crate::stream::Cursor;
-use crate::tree::CollectTree;
 
 /// Most triggers of one table. Our limit: each reads the table's streams by itself.
 pub(crate) const TRIGGERS_PER_TABLE_MAX: usize = 20;
@@ -704,7 +703,7 @@ impl Catalog {
             created_ms: new.now_ms,
             updated_ms: new.now_ms,
             revision: 0,
-            shards: shards.collect_tree(),
+            shards: shards.collect(),
             tags: new.tags,
             lost_ms: None,
             dropped: None,

@@ -6,7 +6,6 @@ use super::{ClusterView, GroupHealth, Health, ReplicaReport, findings, zones};
 use crate::{
     catalog::Catalog,
     model::id::{GroupId, NodeId},
-    tree::CollectTree,
 };
 
 /// A replica is reported as lagging if it lacks more entries than this: under load all of them are a little behind.
@@ -49,7 +48,7 @@ fn assess_group(
 ) -> GroupHealth {
     let reporting = view.reports.iter().filter(|(node, _)| view.alive.contains(node));
     let replicas: BTreeMap<NodeId, &ReplicaReport> =
-        reporting.filter_map(|(node, report)| Some((*node, report.replicas.get(&group)?))).collect_tree();
+        reporting.filter_map(|(node, report)| Some((*node, report.replicas.get(&group)?))).collect();
     // The leader of the newest term knows the voters best; without a leader, the replica with the longest log.
     let newest = replicas.iter().max_by_key(|(_, it)| (it.term, it.leads, it.last_index));
     let majorities =

@@ -5,12 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ClusterView, Finding, GroupHealth, NodeReport, Severity, ZoneHealth};
 use crate::{
     catalog::{Catalog, Encryption, REPLICAS},
-    model::{
-        format,
-        id::{GroupId, NodeId, TableId},
-    },
+    model::id::{GroupId, NodeId, TableId},
     stream::CLOCK_OFFSET_MS_MAX,
-    tree::CollectTree,
 };
 
 /// Maximum number of names in a sentence; the others are only counted.
@@ -359,7 +355,7 @@ impl Describer<'_> {
             .flat_map(|(one, it)| it.cut_off.iter().map(move |other| (*one.min(other), *one.max(other))));
         let pairs: BTreeSet<_> = pairs
             .filter(|(one, other)| self.view.alive.contains(one) && self.view.alive.contains(other))
-            .collect_tree();
+            .collect();
         let describe = |(one, other)| {
             let text = format!("{} and {} do not reach each other.", self.name(one), self.name(other));
             finding(

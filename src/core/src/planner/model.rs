@@ -6,7 +6,6 @@ use super::{NodeState, Observation, Plan, STEPS_MAX, Step, StepState, Usage, suc
 use crate::{
     catalog::{Assignment, Catalog, Partition, Reason},
     model::id::{GroupId, NodeId},
-    tree::CollectTree,
 };
 
 /// A node sends and receives this many small partitions at once.
@@ -86,7 +85,7 @@ impl<'a> Model<'a> {
         let mut model = Self {
             catalog,
             observation,
-            nodes: catalog.nodes.keys().map(node).collect_tree(),
+            nodes: catalog.nodes.keys().map(node).collect(),
             plan: Plan {
                 is_paused: catalog.is_planner_paused,
                 splits_automatically: catalog.splits_automatically,

@@ -10,7 +10,6 @@ use watertable_core::{
         archive::{Archive, ArchiveCommand},
     },
     model::id::{GroupId, HistoryId},
-    tree::CollectTree,
 };
 use watertable_objects::{Error, PAGE_OBJECTS, Store};
 
@@ -40,7 +39,7 @@ pub(super) async fn run(node: &Node, published: &watch::Sender<Option<Arc<Catalo
                     seen.get(key) == Some(version) || catalog.archive.open_history(key.0).is_some()
                 })
                 .collect();
-            seen = unswept.collect_tree();
+            seen = unswept.collect();
             for batch in due.chunks(100) {
                 let mut swept = Vec::new();
                 for (key, version) in batch {

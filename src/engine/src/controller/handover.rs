@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use watertable_core::model::id::NodeId;
-use watertable_core::tree::CollectTree;
 use watertable_raft::Status;
 
 use super::actions::TransferReason;
@@ -38,7 +37,7 @@ impl Impairments {
         Self {
             stalled: up.iter().copied().filter(|it| peers.is_stalled(*it)).collect(),
             cut_off: peers.cut_off(),
-            unlinked: up.iter().flat_map(unlinked).collect_tree(),
+            unlinked: up.iter().flat_map(unlinked).collect(),
         }
     }
 

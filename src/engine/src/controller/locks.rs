@@ -20,7 +20,6 @@ use watertable_core::{
         DECISION_RETENTION_MS, Decision, Space, TransactionAttempt, TransactionStep, is_old_decision,
         range_of,
     },
-    tree::CollectTree,
 };
 
 use super::scan::scan;
@@ -57,7 +56,7 @@ async fn finish_all(node: &Node) {
             .await
             .into_iter()
             .flatten()
-            .collect_tree();
+            .collect();
     }
 }
 

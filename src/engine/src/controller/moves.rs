@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use watertable_core::{
     catalog::{Assignment, Command, MoveCommand, SplitCommand},
-    model::format,
     planner::{SplitStep, StepState},
-    tree::CollectTree,
 };
 
 use crate::node::{Error, Node};
@@ -54,7 +52,7 @@ async fn step(node: &Node) -> Result<bool, Error> {
     for SplitStep { group, cuts, reason, .. } in plan.splits.iter().filter(|it| it.state == StepState::Ready)
     {
         tracing::info!(group = group.0, reason = reason.map(|it| it.name()), "requesting a split");
-        let cuts = [(*group, cuts.clone())].into_iter().collect_tree();
+        let cuts = [(*group, cuts.clone())].into_iter().collect();
         let request = SplitCommand::Request { cuts, reason: *reason };
         node.command(Command::Split(request)).await?;
     }

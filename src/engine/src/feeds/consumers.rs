@@ -29,7 +29,6 @@ use watertable_core::{
     expression::ast::Projection,
     model::{TableName, format, id::NodeId},
     stream::Cursor,
-    tree::CollectTree,
 };
 
 use self::{
@@ -152,7 +151,7 @@ impl Feeds {
     /// A consumer's positions in all shards, as text that clients can start from.
     pub(crate) async fn position(&self, table: &Table, consumer: &Consumer) -> String {
         let positions = consumer.shards.iter().map(|(shard, assigned)| (*shard, assigned.position.clone()));
-        let position = TablePosition { table: table.id, positions: positions.collect_tree() };
+        let position = TablePosition { table: table.id, positions: positions.collect() };
         let marks = position.find_marks(&self.node).await;
         position.seal(table.timeline(), &marks, &self.node.catalog())
     }
@@ -262,7 +261,7 @@ impl Feeds {
             positions: starts
                 .into_iter()
                 .map(|(shard, start)| (shard, ShardPosition::At(start.cursor())))
-                .collect_tree(),
+                .collect(),
             now_ms: self.node.now_ms(),
             transactions: false,
             is_exclusive: false,
@@ -380,7 +379,7 @@ impl Feeds {
             ShardStart::Copy { from, .. } => ShardPosition::Copying { after: None, next: from },
             ShardStart::Horizon | ShardStart::At(_) => ShardPosition::At(start.cursor()),
         };
-        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(start))).collect_tree()))
+        Ok((streams, starts.into_iter().map(|(shard, start)| (shard, position(start))).collect()))
     }
 
     async fn saved_positions(
@@ -408,7 +407,7 @@ impl Feeds {
         // An exclusive member learns the table's timeline only by joining, and then makes a new copy.
         let after_gap =
             streams.shards(table).map(|shard| (shard, ShardPosition::At(Some(Cursor::AFTER_GAP))));
-        Ok((streams, after_gap.collect_tree()))
+        Ok((streams, after_gap.collect()))
     }
 
     /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds.

@@ -24,7 +24,6 @@ use watertable_core::{
     },
     model::id::{GroupId, TriggerId},
     partition::{Checkpoint, Control, ReaderId},
-    tree::CollectTree,
 };
 
 use super::{Error, Feeds, lock};
@@ -226,5 +225,5 @@ fn readers_of(catalog: &Catalog, replica: &Replica) -> BTreeSet<u128> {
     });
     let triggers =
         triggers.map(|trigger| trigger_reader(catalog, trigger.id, ShardKey { stream_ms: 0, group }).id);
-    triggers.chain(consumers).collect_tree()
+    triggers.chain(consumers).collect()
 }

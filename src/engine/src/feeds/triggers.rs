@@ -24,16 +24,12 @@ use watertable_core::{
         Catalog, Command, NewTrigger, Outcome, SettingsChange, ShardKey, ShardProgress, ShardStart,
         StartingPosition, Streams, Table, Trigger, TriggerCommand,
     },
-    delivery::{
-        Batch, CallFailure, Concurrency, Destination, Filter, LaneRecord, RecordFormat, Settings, Verdict,
-        check_target,
-    },
+    delivery::{Batch, CallFailure, Destination, Filter, LaneRecord, Settings, Verdict, check_target},
     model::{
         StreamViewType, TableName, format,
         id::{GroupId, TriggerId},
     },
     stream::{ShardId, Start, StreamArn},
-    tree::CollectTree,
 };
 
 use self::function::Caller;
@@ -81,7 +77,7 @@ pub(super) async fn run(feeds: Feeds) {
 fn concerns_triggers(new: &Catalog, old: &Catalog) -> bool {
     let tables = new.tables.changes_since(&old.tables).into_iter().map(|(table, _)| *table);
     let partitions = new.partitions.changes_since(&old.partitions).into_iter().filter_map(|(_, it)| it);
-    let changed: BTreeSet<_> = tables.chain(partitions.map(|partition| partition.table)).collect_tree();
+    let changed: BTreeSet<_> = tables.chain(partitions.map(|partition| partition.table)).collect();
     !new.triggers.is_same(&old.triggers) || new.triggers.values().any(|it| changed.contains(&it.table))
 }
 

@@ -14,7 +14,6 @@ use watertable_core::{
     catalog::{Catalog, Command, MemberCommand, REPLICAS, Share},
     health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
     model::id::{GroupId, NodeId, Position, TableId, TriggerId},
-    tree::CollectTree,
 };
 use watertable_log as log;
 use watertable_net::tls::Tls;
@@ -125,20 +124,20 @@ impl Node {
 
     /// The counters of all nodes that respond.
     pub(crate) async fn vitals(&self) -> BTreeMap<NodeId, Vitals> {
-        self.broadcast(GetVitals).await.into_iter().collect_tree()
+        self.broadcast(GetVitals).await.into_iter().collect()
     }
 
     /// What all nodes that respond report about themselves now.
     pub(crate) async fn fresh_reports(&self) -> BTreeMap<NodeId, NodeReport> {
-        self.broadcast(GetCondition).await.into_iter().collect_tree()
+        self.broadcast(GetCondition).await.into_iter().collect()
     }
 
     /// The inventories of all nodes that respond, or of this node alone.
     pub async fn inventories(&self, all_nodes: bool) -> BTreeMap<NodeId, Inventory> {
         if !all_nodes {
-            return [(self.id(), GetInventory.handle(self))].into_iter().collect_tree();
+            return [(self.id(), GetInventory.handle(self))].into_iter().collect();
         }
-        self.broadcast(GetInventory).await.into_iter().collect_tree()
+        self.broadcast(GetInventory).await.into_iter().collect()
     }
 
     fn replica_views(&self) -> Vec<ReplicaView> {
@@ -200,7 +199,7 @@ impl Node {
 
     async fn assess_health(&self, is_fresh: bool, hides_names: bool) -> Health {
         if is_fresh {
-            let conditions = self.send_to_others(&GetCondition).await.into_iter().collect_tree();
+            let conditions = self.send_to_others(&GetCondition).await.into_iter().collect();
             *self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner) = conditions;
         }
         let catalog = self.catalog();
@@ -211,7 +210,7 @@ impl Node {
             now_ms: self.now_ms(),
             archive_interval_ms: self.archive().settings.interval.as_millis() as u64,
             alive: catalog.nodes.keys().copied().filter(alive).collect(),
-            clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect_tree(),
+            clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect(),
             reports: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
         known.reports.insert(self.id(), GetCondition.handle(self));
@@ -329,7 +328,7 @@ impl Node {
         plain("raft_replicas_resting", help, self.shared.resting.count());
         // A replica that sleeps has no lag. It keeps its series, because one that comes and goes is hard to alert on.
         let mut lags: BTreeMap<GroupId, u64> =
-            replicas.iter().map(|replica| (replica.group.id(), 0)).collect_tree();
+            replicas.iter().map(|replica| (replica.group.id(), 0)).collect();
         lags.extend(self.lags());
         let lag = |(group, lag): (GroupId, u64)| (format!("{{partition=\"{group}\"}}"), lag);
         let lag: Vec<_> = lags.into_iter().map(lag).collect();
@@ -360,8 +359,7 @@ impl NodeRequest for GetCondition {
         };
         let running = node.replicas();
         let groups = running.iter().map(|replica| &replica.group).chain([node.catalog_group()]);
-        let mut replicas: BTreeMap<_, _> =
-            groups.map(|group| (group.id(), report(group.status()))).collect_tree();
+        let mut replicas: BTreeMap<_, _> = groups.map(|group| (group.id(), report(group.status()))).collect();
         replicas.extend(node.shared.resting.inspect(|member| (member.group, report(member.status.clone()))));
         NodeReport {
             is_full: node.shared.log.is_full(),

@@ -11,7 +11,6 @@ use watertable_core::{
     catalog::{Command, MoveCommand},
     model::{format, id::NodeId},
     planner::{self, NodeState, Observation, Plan},
-    tree::CollectTree,
 };
 
 use super::{
@@ -95,7 +94,7 @@ impl Node {
             let free_bytes = reports.get(node).map(|report| report.free_bytes);
             (*node, NodeState { is_alive, for_ms: millis(now - since), is_full, free_bytes })
         };
-        catalog.nodes.keys().map(state).collect_tree()
+        catalog.nodes.keys().map(state).collect()
     }
 
     /// Whether a node has been down for so long that others take its place.

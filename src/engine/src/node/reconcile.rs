@@ -27,7 +27,6 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered}
 use watertable_core::{
     catalog::{Catalog, Command, MoveCommand, Partition, Stream, Table},
     model::{format, id::GroupId},
-    tree::CollectTree,
 };
 use watertable_raft::Timing;
 
@@ -288,7 +287,7 @@ impl Reconciler {
 
     fn delete(&mut self, groups: BTreeSet<GroupId>) {
         if !groups.is_empty() {
-            let removals = groups.iter().map(|group| (*group, self.deleting[group])).collect_tree();
+            let removals = groups.iter().map(|group| (*group, self.deleting[group])).collect();
             self.old_keys = OldKeys::Possible;
             self.add_job(groups, removal::delete(self.node.clone(), removals));
         }

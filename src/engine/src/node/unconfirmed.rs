@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use watertable_core::{model::id::GroupId, tree::CollectTree};
+use watertable_core::model::id::GroupId;
 use watertable_runtime::{Environment, is_damaged_file, read_json, write_json};
 
 use super::Node;
@@ -133,7 +133,7 @@ fn still_unconfirmed(node: &Node) -> CommitIndexes {
         let committed = node.replica(*group).and_then(|replica| replica.group.committed_index());
         node.log().state(*group).is_some() && committed <= Some(*index)
     };
-    recorded.into_iter().filter(is_unconfirmed).collect_tree()
+    recorded.into_iter().filter(is_unconfirmed).collect()
 }
 
 fn progress_of_awake(node: &Node) -> impl Iterator<Item = (GroupId, Progress)> {

@@ -6,11 +6,10 @@ use watertable_core::{
     catalog::{Command, SplitCommand},
     health::{Health, ScrubReport},
     model::{
-        TableName, format,
+        TableName,
         id::{GroupId, NodeId},
     },
     planner::Plan,
-    tree::CollectTree,
 };
 
 use crate::{
@@ -69,7 +68,7 @@ pub async fn plan(caller: &Guarded) -> Result<(Plan, BTreeMap<GroupId, TableName
     let name_of =
         |group| Some((group, catalog.tables.get(&catalog.partitions.get(&group)?.table)?.name.clone()));
     let groups = plan.steps.iter().map(|it| it.assignment.group).chain(plan.splits.iter().map(|it| it.group));
-    let names = groups.filter_map(name_of).collect_tree();
+    let names = groups.filter_map(name_of).collect();
     Ok((plan, names))
 }
 

@@ -5,7 +5,6 @@ use std::io;
 
 use bytes::Bytes;
 use watertable_core::model::codec;
-use watertable_core::tree::CollectTree;
 use watertable_import::{Column, Duplicates, Entry, Event, Limits, Options, Source};
 
 use super::{invalid, tables};
@@ -48,9 +47,9 @@ pub struct FilePage {
 pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) -> Result<FilePage, Error> {
     caller.authorize_items(Verb::Put, &options.table, None, &|| None)?;
     let table = tables::look_up(caller, &options.table).await?;
-    let index_keys = table.key_attributes().map(|key| (key.name.to_string(), key.kind)).collect_tree();
+    let index_keys = table.key_attributes().map(|key| (key.name.to_string(), key.kind)).collect();
     let schemas = table.vector_indexes.values().map(|known| &known.index.schema);
-    let vectors = schemas.map(|schema| (schema.attribute.to_string(), schema.dimensions)).collect_tree();
+    let vectors = schemas.map(|schema| (schema.attribute.to_string(), schema.dimensions)).collect();
     let options =
         Options { key: Some(table.key_schema), index_keys, vectors, limits: Limits::UPLOAD, ..options };
     caller

@@ -13,7 +13,6 @@ use watertable_core::{
         AttributeName, IndexSchema, KeyAttribute, KeySchema, KeyType, Projected, TableName, id::GroupId,
     },
     partition::{IndexLocation, IndexSize, LOCAL_INDEXES_MAX, table_and_hash},
-    tree::CollectTree,
 };
 
 use super::{
@@ -258,7 +257,7 @@ pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexS
     });
     let (sizes, copied) = futures::join!(sizes, join_all(copied));
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-    let mut copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect_tree();
+    let mut copied: BTreeMap<String, u32> = copied.into_iter().flatten().collect();
     for (name, known) in table.vector_indexes.iter().filter(|(_, known)| !known.missing.is_empty()) {
         let finished = table.partitions.len().saturating_sub(known.missing.len());
         copied.insert(name.clone(), (100 * finished / table.partitions.len()) as u32);
@@ -268,7 +267,7 @@ pub async fn measure(caller: &Guarded, table: &Table) -> BTreeMap<String, IndexS
         copied_percent: copied.get(name).copied(),
     };
     let names = table.indexes.keys().chain(table.vector_indexes.keys());
-    names.map(|name| (name.clone(), stats(name))).collect_tree()
+    names.map(|name| (name.clone(), stats(name))).collect()
 }
 
 /// Which part of a partition's older items is in an index, as one partition of that knows it: 0 to 1. Items are copied in

@@ -15,7 +15,6 @@ use watertable_core::{
         id::{HistoryId, TableId},
     },
     stream::{CLOCK_OFFSET_MS_MAX, label_of},
-    tree::CollectTree,
 };
 
 use super::{
@@ -174,7 +173,7 @@ async fn choose(node: &Node, query: SourceQuery) -> Result<Sources, Error> {
         // A lost cluster may have the tables that are meant. If the store is down, the records that are known must do.
         drop(timeout(LOOKUP_TIMEOUT, discover(node, false)).await);
     }
-    let chosen = match choose([(String::new(), NOT_READ.to_owned())].into_iter().collect_tree()) {
+    let chosen = match choose([(String::new(), NOT_READ.to_owned())].into_iter().collect()) {
         Err(NoSource::Unreadable(_)) => None,
         Err(_) if query.window.is_some() => None,
         chosen => Some(chosen),
@@ -184,7 +183,7 @@ async fn choose(node: &Node, query: SourceQuery) -> Result<Sources, Error> {
         None => {
             let unreadable = discover(node, true).await?.unreadable.into_iter();
             let of_tables = unreadable.filter(|((_, kind), _)| *kind == ManifestKind::Tables);
-            choose(of_tables.map(|((folder, _), why)| (folder, why)).collect_tree::<BTreeMap<_, _>>())
+            choose(of_tables.map(|((folder, _), why)| (folder, why)).collect::<BTreeMap<_, _>>())
         }
     };
     chosen.map_err(|(NoSource::Refused(refusal) | NoSource::Unreadable(refusal))| refusal.into())
@@ -212,7 +211,7 @@ async fn with_moments(node: &Node, sources: Vec<Source>) -> Result<Vec<PlannedTa
     let newest_ms =
         |limit_ms| moments.iter().filter_map(|moment| moment.ok()).filter(|ms| *ms <= limit_ms).max();
     let present: BTreeMap<HistoryId, Result<u64, u64>> =
-        in_use.into_iter().zip(moments.iter().copied()).collect_tree();
+        in_use.into_iter().zip(moments.iter().copied()).collect();
     let catalog = node.catalog();
     let plan = |Source { table, history: window, time_ms }: Source| {
         let is_ahead = present.get(&window).is_some_and(|moment| moment.is_ok_and(|ms| ms > true_ms_max));

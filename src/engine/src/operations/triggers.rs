@@ -9,11 +9,10 @@ use watertable_core::{
     catalog::{Catalog, NAME_TAG, SettingsChange, ShardKey, StartingPosition, Table, Trigger, Trouble},
     delivery::{Destination, Settings, has_hidden_parts, origin_of, shown_address},
     model::{
-        TableName, format,
+        TableName,
         id::{NodeId, TableId, TriggerId},
     },
     stream::{Cursor, SequenceNumber, ShardId, Start, StreamArn},
-    tree::CollectTree,
 };
 
 use super::{
@@ -326,7 +325,7 @@ pub fn tags_of_name(name: String) -> Result<BTreeMap<String, String>, Error> {
             "the name of a trigger has 1 to {NAME_LEN_MAX} letters, digits and _.-"
         )));
     }
-    Ok((!name.is_empty()).then(|| (NAME_TAG.to_owned(), name)).into_iter().collect_tree())
+    Ok((!name.is_empty()).then(|| (NAME_TAG.to_owned(), name)).into_iter().collect())
 }
 
 /// The last calls of a trigger's function, newest first.

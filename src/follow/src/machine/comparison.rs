@@ -13,8 +13,6 @@ use std::{
     num::NonZero,
 };
 
-use watertable_core::tree::CollectTree;
-
 use super::{Failure, Machine, Now, Pace, Poll, Request, Response, Side, Slot, Task, Ticket, unexpected};
 use crate::{
     Error, Key,
@@ -194,7 +192,7 @@ impl Comparison {
 
     pub(super) fn result(&self) -> Compared {
         let differences =
-            self.mismatches.iter().map(|(key, mismatch)| (key.clone(), mismatch.difference)).collect_tree();
+            self.mismatches.iter().map(|(key, mismatch)| (key.clone(), mismatch.difference)).collect();
         Compared { differences, is_cut_short: self.is_cut_short(), ..self.result.clone() }
     }
 

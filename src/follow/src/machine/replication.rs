@@ -6,8 +6,6 @@ use std::{
     num::NonZero,
 };
 
-use watertable_core::tree::CollectTree;
-
 use super::{
     Failure, Now, Pace, Page, Request, Response, Slot, SourceState, Task,
     lineage::{Found, Listed, Listing, find_new},
@@ -334,11 +332,8 @@ impl Replication {
         self.is_listed = true;
         self.is_source_recovered |= source.timeline != self.origin.timeline;
         self.retention_ms = self.origin.retention_ms.min(source.retention_ms);
-        let known = self
-            .shards
-            .iter()
-            .map(|(id, shard)| (id.as_str(), shard.progress.parent.as_deref()))
-            .collect_tree();
+        let known =
+            self.shards.iter().map(|(id, shard)| (id.as_str(), shard.progress.parent.as_deref())).collect();
         let Found { shards, orphans } = find_new(&listed.shards, &known, &self.origin.leaves);
         for id in shards {
             let parent = listed.shards[&id].parent.clone();
@@ -491,11 +486,11 @@ impl Replication {
             confirmed: self.is_confirming() && self.is_whole(),
             may_have_gap: self.is_source_recovered
                 || self.shards.values().any(|shard| !shard.progress.is_whole),
-            shard_lag_ms: lags.into_iter().take(REPORTED_MAX).collect_tree(),
+            shard_lag_ms: lags.into_iter().take(REPORTED_MAX).collect(),
             errors: slots
                 .filter_map(|(name, slot)| Some((name, slot.error.clone()?)))
                 .take(REPORTED_MAX)
-                .collect_tree(),
+                .collect(),
             ..Report::default()
         })
     }

@@ -17,7 +17,6 @@ use super::{Archive, Backup, Base, Cut, Recipe, RecordId, Span};
 use crate::{
     catalog::Catalog,
     model::id::{GroupId, HistoryId},
-    tree::CollectTree,
 };
 
 /// How often a backup is begun before it fails.
@@ -191,10 +190,9 @@ impl Archive {
             for group in history.members.keys().copied() {
                 let Some(progress) = self.progress.get(&(*id, group)) else { continue };
                 let after = self.kept_after(*id, group).unwrap_or(0).max(progress.log.start);
-                let bases =
-                    progress.bases.iter().map(|base| ((base.start, base.attempt), *base)).collect_tree();
+                let bases = progress.bases.iter().map(|base| ((base.start, base.attempt), *base)).collect();
                 let spans = (after < progress.log.chunked).then_some((after, progress.log.chunked));
-                holdings.partitions.insert(group, Holding { bases, spans: spans.into_iter().collect_tree() });
+                holdings.partitions.insert(group, Holding { bases, spans: spans.into_iter().collect() });
             }
         }
         let recipes = self.backups.values().filter_map(|backup| backup.cut.recipe.as_ref());
@@ -207,7 +205,7 @@ impl Archive {
     /// The histories that have objects, or had flaws.
     pub fn audited_histories(&self) -> BTreeSet<HistoryId> {
         let of_backups = self.backups.values().filter_map(|it| Some(it.cut.recipe.as_ref()?.history));
-        self.histories.keys().chain(self.flaws.keys()).copied().chain(of_backups).collect_tree()
+        self.histories.keys().chain(self.flaws.keys()).copied().chain(of_backups).collect()
     }
 
     pub fn flaws_of(&self, id: HistoryId) -> &[Flaw] {

@@ -13,7 +13,6 @@ use crate::{
         id::{GroupId, HistoryId, NodeId, TableId},
     },
     stream::{CLOCK_OFFSET_MS_MAX, Cursor},
-    tree::CollectTree,
 };
 
 /// Bases are at most about this far apart, ms, if the partition changes much.
@@ -379,7 +378,7 @@ impl Catalog {
         let members =
             partitions.map(|it| (it.group, Member { range: it.range, parent: None, is_split: false }));
         let folder = self.archive.folder.clone();
-        let history = History::new(folder, self.last_ms, self.definition(table), members.collect_tree());
+        let history = History::new(folder, self.last_ms, self.definition(table), members.collect());
         self.archive.version += 1;
         let key = HistoryId(xxh3_64(format!("{} {}", history.folder, self.archive.version).as_bytes()));
         self.archive.histories.insert(key, history);

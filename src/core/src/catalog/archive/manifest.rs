@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Archive, Backup, History, Progress, RecordId};
 use crate::model::id::{GroupId, HistoryId};
-use crate::tree::CollectTree;
 
 /// Histories change all the time and backups seldom, so each kind has manifests of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +38,7 @@ impl Archive {
         let history = History { waiting: BTreeSet::new(), ..self.histories.get(&id)?.clone() };
         let progress =
             history.members.keys().filter_map(|it| Some((*it, self.progress.get(&(id, *it))?.clone())));
-        let progress = progress.collect_tree();
+        let progress = progress.collect();
         Some(Record::History(id, history.into(), progress))
     }
 
@@ -87,7 +86,7 @@ impl Archive {
             .records
             .into_iter()
             .map(|record| (removal(&record), record))
-            .collect_tree();
+            .collect();
         let mut records = manifest.records;
         records.retain(|record| known.remove(&removal(record)).as_ref() != Some(record));
         let gone = known

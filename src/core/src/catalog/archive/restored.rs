@@ -21,7 +21,6 @@ use crate::{
     delivery::CopyProgress,
     model::id::{DueTicket, TableId, TriggerId},
     stream::Cursor,
-    tree::CollectTree,
 };
 
 /// The longest name of a trigger or an access key.
@@ -103,7 +102,7 @@ impl Beginning {
         let sent_to = Some(Bytes::from_static(AFTER_ALL_KEYS));
         let copy = resumption.copy_salt.map(|salt| CopyProgress { after: None, sent_to, salt });
         let starting = |first: Cursor| ShardProgress::starting(ShardStart::At(first)).with_copy(copy.clone());
-        self.shards.iter().map(|(shard, first)| (*shard, starting(*first))).collect_tree()
+        self.shards.iter().map(|(shard, first)| (*shard, starting(*first))).collect()
     }
 
     fn consumer_shards(&self, resumption: Resumption) -> BTreeMap<ShardKey, ConsumerShard> {

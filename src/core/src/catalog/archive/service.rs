@@ -16,7 +16,6 @@ use crate::{
         id::{GroupId, TableId},
     },
     stream::label_of,
-    tree::CollectTree,
 };
 
 /// How many deleted readers of one table are remembered.
@@ -113,7 +112,7 @@ impl Readers {
 
     /// The tables that keep what the triggers give up.
     pub fn failure_tables(&self) -> BTreeSet<TableName> {
-        self.triggers.iter().filter_map(failure_table).cloned().collect_tree()
+        self.triggers.iter().filter_map(failure_table).cloned().collect()
     }
 
     /// Gives the triggers other failure tables. Errors: those of `renamed`.
@@ -186,7 +185,7 @@ impl Archive {
             histories.filter(|history| history.recovery.is_some()).map(|history| &history.definition);
         let backups = self.backups.values().filter(|backup| backup.folder == self.folder);
         let backups = backups.filter(|backup| backup.failure.is_none()).map(|backup| &backup.definition);
-        windows.chain(backups).map(|definition| definition.table).collect_tree()
+        windows.chain(backups).map(|definition| definition.table).collect()
     }
 }
 
@@ -198,9 +197,9 @@ impl Catalog {
             (!readers.is_empty() || !readers.deleted.is_empty()).then_some((id, readers))
         };
         Service {
-            keys: self.access_keys.iter().map(|(id, key)| (id.clone(), key.clone())).collect_tree(),
-            readers: self.archive.restorable_tables().into_iter().filter_map(of_table).collect_tree(),
-            without_backup: self.tables_without_backup().map(|table| table.name.clone()).collect_tree(),
+            keys: self.access_keys.iter().map(|(id, key)| (id.clone(), key.clone())).collect(),
+            readers: self.archive.restorable_tables().into_iter().filter_map(of_table).collect(),
+            without_backup: self.tables_without_backup().map(|table| table.name.clone()).collect(),
             keys_left_out: None,
         }
     }
@@ -239,7 +238,7 @@ impl Catalog {
         for trigger in self.triggers.values().filter(|trigger| trigger.table == table.id) {
             let shards =
                 trigger.streams.shards(table).map(|shard| (shard, trigger.progress_in(table, shard)));
-            readers.triggers.push(Trigger { shards: shards.collect_tree(), ..trigger.clone() });
+            readers.triggers.push(Trigger { shards: shards.collect(), ..trigger.clone() });
         }
         readers.triggers.sort_by_key(|trigger| (trigger.created_ms, trigger.id));
         for ((_, name), consumer) in self.consumers.iter().filter(|((of, _), _)| *of == table.id) {

@@ -22,7 +22,6 @@ use crate::{
         id::{GroupId, HistoryId},
     },
     stream::{CLOCK_OFFSET_MS_MAX, label_of},
-    tree::CollectTree,
 };
 
 /// What is to be restored.
@@ -196,7 +195,7 @@ impl Catalog {
             let of_cluster: Vec<&Candidate> = all.iter().filter(|it| it.cluster() == cluster).collect();
             let mut sources = self.choose_tables(query, cluster, &of_cluster)?;
             let mut named: BTreeSet<&TableName> =
-                of_cluster.iter().map(|candidate| candidate.name()).collect_tree();
+                of_cluster.iter().map(|candidate| candidate.name()).collect();
             for other in all.iter().rev().filter(|it| !it.is_deleted() && named.insert(it.name())) {
                 let why = format!("only another cluster has it{}", offers([other]));
                 sources.passed_over.push((other.name().clone(), why));
@@ -248,7 +247,7 @@ impl Catalog {
                     Some((*group, (progress.log.chunked, progress.bases.first().map(|base| base.start))))
                 });
                 let rank = rank_of(archive, &history.folder);
-                Candidate { id: *id, history, window, is_live, rank, indexes: indexes.collect_tree() }
+                Candidate { id: *id, history, window, is_live, rank, indexes: indexes.collect() }
             })
             .collect();
         // A deleted table whose period has passed is about to be forgotten.
@@ -283,7 +282,7 @@ impl Catalog {
         candidates: &[&Candidate],
     ) -> Result<Sources, NoSource> {
         let mut by_name: BTreeMap<&TableName, Vec<&Candidate>> =
-            query.tables.iter().map(|name| (name, Vec::new())).collect_tree();
+            query.tables.iter().map(|name| (name, Vec::new())).collect();
         candidates.iter().for_each(|it| by_name.entry(it.name()).or_default().push(it));
         let latest = Latest::of(self, query, &by_name);
         let is_own = self.cluster_id.split('.').next() == Some(cluster);

@@ -6,7 +6,6 @@ use futures::{StreamExt, stream};
 use watertable_core::{
     catalog::{Catalog, ShardProgress, Table, Trigger},
     model::id::TriggerId,
-    tree::CollectTree,
 };
 
 use crate::{
@@ -123,7 +122,7 @@ impl Feeds {
     pub(crate) fn trigger_lags(&self) -> Vec<(String, u64)> {
         let now_ms = self.node.now_ms();
         let mut lags: BTreeMap<TriggerId, u64> =
-            lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect_tree();
+            lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect();
         let age_ms = |progress: &ShardProgress| progress.oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
         for (id, age_ms) in self.state.progress.largest(age_ms) {
             let lag = lags.entry(id).or_default();
@@ -142,9 +141,7 @@ impl Feeds {
     pub(crate) fn orphaned_triggers(&self) -> Vec<(String, u64)> {
         let catalog = self.node.catalog();
         let triggers = catalog.triggers.values().filter(|_| self.node.leads_catalog());
-        self.labelled(
-            triggers.map(|trigger| (trigger.id, catalog.has_lost_table(trigger).into())).collect_tree(),
-        )
+        self.labelled(triggers.map(|trigger| (trigger.id, catalog.has_lost_table(trigger).into())).collect())
     }
 
     /// Whether each trigger has a loss that is not dismissed: labels, and 1 or 0. The catalog's leader lists them. A paused trigger
@@ -153,7 +150,7 @@ impl Feeds {
         let catalog = self.node.catalog();
         let triggers = catalog.triggers.values().filter(|_| self.node.leads_catalog());
         let mut losses: BTreeMap<TriggerId, u64> =
-            triggers.map(|trigger| (trigger.id, trigger.has_loss().into())).collect_tree();
+            triggers.map(|trigger| (trigger.id, trigger.has_loss().into())).collect();
         losses.extend(
             lock(&self.state.paused_lags).iter().filter(|(_, lag)| lag.has_gap).map(|(id, _)| (*id, 1)),
         );

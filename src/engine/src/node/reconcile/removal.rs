@@ -11,7 +11,6 @@ use watertable_core::{
         id::{GroupId, TableId},
     },
     partition::all_ranges,
-    tree::CollectTree,
 };
 use watertable_log::Log;
 use watertable_raft::read_present_state;
@@ -67,7 +66,7 @@ pub(super) async fn stop(
 pub(super) async fn delete(node: Node, removals: BTreeMap<GroupId, Removal>) -> bool {
     let groups: Vec<GroupId> = removals.keys().copied().collect();
     let moved: BTreeMap<GroupId, u64> =
-        removals.iter().filter_map(|(group, it)| Some((*group, it.epoch?))).collect_tree();
+        removals.iter().filter_map(|(group, it)| Some((*group, it.epoch?))).collect();
     // A stale catalog would start a parent that has lost its state, and let it take its children's items.
     let has_no_items = removals.values().any(|removal| removal.items.is_none());
     if (!moved.is_empty() || has_no_items) && !node.catalog_group().flush().await {

@@ -14,7 +14,6 @@ use watertable_core::{
         format,
         id::{GroupId, NodeId},
     },
-    tree::CollectTree,
 };
 use watertable_raft::{LogStore, PartitionMachine, StateMachine};
 
@@ -118,8 +117,7 @@ impl Node {
             && !recovery.unborn.is_empty()
         {
             // If only the children were given up, a lost node that returns would take the items from the parent, too.
-            let groups =
-                partitions.map(|partition| (partition.group, partition.placement.epoch)).collect_tree();
+            let groups = partitions.map(|partition| (partition.group, partition.placement.epoch)).collect();
             let recover = MoveCommand::RecoverLineage { groups, survivor, now_ms: self.now_ms() };
             return self.command(Command::Moves(recover)).await.map(drop);
         }

@@ -8,7 +8,6 @@ use watertable_core::{
     model::id::{GroupId, NodeId},
     partition::Offset,
     stream::Cursor,
-    tree::CollectTree,
 };
 use watertable_raft::PartitionState;
 
@@ -37,11 +36,11 @@ pub(crate) fn leader_report(group: GroupId, node: NodeId, term: u64, state: &Par
     let shard_ends = published.shard_ends.iter().filter(|_| published.sealed.is_some());
     LeaderReport {
         lineage: Lineage {
-            rollovers: rolled.map(|stream| (stream.stream_ms, stream.rollovers.clone())).collect_tree(),
+            rollovers: rolled.map(|stream| (stream.stream_ms, stream.rollovers.clone())).collect(),
             seal,
-            held: held.collect_tree(),
+            held: held.collect(),
             changes_end: changes_end.map(cursor_of),
-            shard_ends: shard_ends.map(|(stream_ms, end)| (*stream_ms, cursor_of(*end))).collect_tree(),
+            shard_ends: shard_ends.map(|(stream_ms, end)| (*stream_ms, cursor_of(*end))).collect(),
             eras: published.eras.outline(),
             went_back: None,
         },

@@ -19,7 +19,6 @@ use watertable_core::{
     catalog::{Catalog, Partition, Stream},
     model::id::{GroupId, NodeId, TableId},
     stream::CLOCK_OFFSET_MS_MAX,
-    tree::CollectTree,
 };
 use watertable_raft::Role;
 
@@ -56,7 +55,7 @@ impl RestingReplica {
         status.voters = self.holders.iter().copied().collect();
         status.majorities = vec![status.voters.clone()];
         if status.role == Role::Leader {
-            status.matched = self.holders.iter().map(|holder| (*holder, status.last_index)).collect_tree();
+            status.matched = self.holders.iter().map(|holder| (*holder, status.last_index)).collect();
         }
         last_state
     }

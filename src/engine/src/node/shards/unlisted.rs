@@ -15,7 +15,6 @@ use watertable_core::{
     catalog::Catalog,
     model::id::{GroupId, NodeId, TableId},
     stream::{Rollover, ShardId, Start, StreamArn},
-    tree::CollectTree,
 };
 
 use super::StreamRef;
@@ -51,7 +50,7 @@ impl NodeRequest for GetRollovers {
             let rollovers = state.shard(self.stream_ms)?.rollovers.iter().copied();
             Some((replica.group.id(), rollovers.filter(|it| it.created_ms > self.after_ms).collect()))
         });
-        later.collect_tree()
+        later.collect()
     }
 }
 
@@ -117,7 +116,7 @@ impl Node {
         let open = stream.shards.iter().filter(|(_, shard)| shard.closed.is_none());
         let newest_ms: BTreeMap<GroupId, u64> = open
             .map(|(group, shard)| (*group, shard.rollovers.last().map_or(0, |it| it.created_ms)))
-            .collect_tree();
+            .collect();
         let Some(after_ms) = newest_ms.values().min().copied() else { return Vec::new() };
         let responses =
             self.broadcast(GetRollovers { table: listed.table, stream_ms: arn.stream_ms, after_ms }).await;

@@ -13,7 +13,6 @@ use crate::{
     },
     model::{id::TableId, limits::ARCHIVE_RETENTION_MS},
     stream::CLOCK_OFFSET_MS_MAX,
-    tree::CollectTree,
 };
 
 /// A cluster that has archived nothing for this long may be lost.
@@ -138,7 +137,7 @@ impl Catalog {
 
     /// The cluster of some candidates. Errors: there are none, or several.
     fn only_cluster<'a>(&self, query: &SourceQuery, fitting: &Candidates<'a>) -> Result<&'a str, NoSource> {
-        let clusters: BTreeSet<&str> = fitting.iter().map(|candidate| candidate.cluster()).collect_tree();
+        let clusters: BTreeSet<&str> = fitting.iter().map(|candidate| candidate.cluster()).collect();
         let successor =
             clusters.iter().find(|cluster| query.prefers_successor && is_successor(cluster, fitting));
         if let Some(cluster) = successor {
@@ -172,7 +171,7 @@ impl Catalog {
         let of_cluster = || candidates.iter().filter(|candidate| candidate.cluster() == cluster);
         // The candidates are sorted by age, so the last history of each name stays.
         let sizes = of_cluster().map(|candidate| (candidate.name(), self.archive.size(candidate.id).0.items));
-        let sizes: BTreeMap<_, u64> = sizes.collect_tree();
+        let sizes: BTreeMap<_, u64> = sizes.collect();
         let (count, items) = (sizes.len(), sizes.values().sum::<u64>());
         let created =
             of_cluster().map(|candidate| candidate.created_ms()).min().map(time).unwrap_or_default();
