@@ -44,7 +44,7 @@ impl FromStr for MasterKey {
     type Err = MasterKeyError;
 
     fn from_str(text: &str) -> Result<Self, MasterKeyError> {
-        let bytes = from_hex(text.trim()).ok_or(MasterKeyError)?;
+        let bytes = base16ct::mixed::decode_vec(text.trim()).map_err(|_| MasterKeyError)?;
         bytes.try_into().map(Self).map_err(|_| MasterKeyError)
     }
 }
@@ -246,12 +246,6 @@ fn wrap(key: &Key, what: &str, plain: &[u8], random: &Random) -> String {
 
 fn unwrap(key: &Key, what: &str, sealed: &str, random: &Random) -> Option<Vec<u8>> {
     Sealer::new(&derive(key, what, 0), random.clone()).opened(&[], &STANDARD.decode(sealed).ok()?)
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|digit| digit as u8);
-    let pairs = text.as_bytes().chunks(2);
-    pairs.map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?)).collect()
 }
 
 #[cfg(test)]

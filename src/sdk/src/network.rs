@@ -1,18 +1,21 @@
 //! Connections to services. Those with TLS honour `HTTPS_PROXY`, `NO_PROXY` and `AWS_CA_BUNDLE`.
 
-use std::{io, sync::Arc};
+use std::{error::Error, io, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::{
+    FutureExt, TryFutureExt,
+    future::{BoxFuture, err},
+};
 use hyper::Uri;
-use hyper_util::client::proxy::matcher::Matcher;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use hyper_util::{
+    client::{legacy::connect::proxy::Tunnel, proxy::matcher::Matcher},
+    rt::TokioIo,
+};
+use tower::{ServiceExt, service_fn};
 use watertable_net::http_client::HttpClient;
 use watertable_wire::rpc::{Authorities, Connector, Io, SecureConnector, TcpConnector};
 
 use crate::Settings;
-
-/// The longest response of a proxy to `CONNECT`.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// The way to services. Cheap to clone.
 #[derive(Clone)]
@@ -37,7 +40,7 @@ impl Network {
                 .to_owned()
         };
         let proxies = Matcher::builder().https(either("HTTPS_PROXY")).no(either("NO_PROXY")).build_lossy();
-        let tunnel = Arc::new(Tunnel { below: connector.clone(), proxies });
+        let tunnel = Arc::new(ThroughProxy { below: connector.clone(), proxies });
         // The bundle adds to the machine's authorities: the same variable makes SDKs trust a cluster of Watertable.
         let secure = move || {
             let authorities = bundle.iter().fold(Authorities::of_machine(), Authorities::with);
@@ -55,49 +58,35 @@ impl Network {
     }
 }
 
-/// Connects through a proxy, where one applies. Source: RFC 9110, section 9.3.6.
-struct Tunnel {
+/// Connects through a proxy, where one applies.
+struct ThroughProxy {
     below: Arc<dyn Connector>,
     proxies: Matcher,
 }
 
-impl Connector for Tunnel {
+impl Connector for ThroughProxy {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Io>> {
-        let proxy =
-            format!("https://{address}").parse::<Uri>().ok().and_then(|uri| self.proxies.intercept(&uri));
-        let Some(proxy) = proxy else { return self.below.connect(address) };
+        let Ok(target) = format!("https://{address}").parse::<Uri>() else {
+            return self.below.connect(address);
+        };
+        let Some(proxy) = self.proxies.intercept(&target) else { return self.below.connect(address) };
         let at =
             format!("{}:{}", proxy.uri().host().unwrap_or_default(), proxy.uri().port_u16().unwrap_or(80));
-        let connecting = self.below.connect(at.clone());
-        let authorization = proxy.basic_auth().and_then(|value| value.to_str().ok());
-        let authorization =
-            authorization.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
-        let is_plain = proxy.uri().scheme_str() == Some("http");
-        let open = async move {
-            if !is_plain {
-                return Err(io::Error::other("its address must begin with http://"));
-            }
-            let mut io = connecting.await?;
-            io.write_all(
-                format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{authorization}\r\n").as_bytes(),
-            )
-            .await?;
-            // Byte by byte: what follows belongs to the tunnel.
-            let mut head = Vec::new();
-            while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
-                head.push(io.read_u8().await?);
-            }
-            let head = String::from_utf8_lossy(&head);
-            match head.split(' ').nth(1) {
-                Some(status) if status.starts_with('2') => Ok(io),
-                _ => Err(io::Error::other(format!(
-                    "it responds {:?}",
-                    head.lines().next().unwrap_or_default()
-                ))),
-            }
+        if proxy.uri().scheme_str() != Some("http") {
+            return err(io::Error::other(format!("the proxy {at}: its address must begin with http://")))
+                .boxed();
+        }
+        let below = self.below.clone();
+        let dialled = at.clone();
+        let dial = service_fn(move |_: Uri| below.connect(dialled.clone()).map_ok(TokioIo::new));
+        let mut tunnel = Tunnel::new(proxy.uri().clone(), dial);
+        if let Some(authorization) = proxy.basic_auth() {
+            tunnel = tunnel.with_auth(authorization.clone());
+        }
+        let explain = move |error: &dyn Error| {
+            let cause = error.source().unwrap_or(error);
+            io::Error::other(format!("the proxy {at}: {cause}"))
         };
-        Box::pin(
-            async move { open.await.map_err(|error| io::Error::other(format!("the proxy {at}: {error}"))) },
-        )
+        tunnel.oneshot(target).map_ok(TokioIo::into_inner).map_err(move |error| explain(&error)).boxed()
     }
 }

@@ -17,6 +17,7 @@ use std::borrow::Cow;
 use base16ct::HexDisplay;
 use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, DATE, HeaderMap, HeaderName};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
@@ -112,7 +113,7 @@ pub fn verify<'k>(
     let body_hash = body_hash(request, &signed_headers)?;
     let canonical =
         canonical_request(request, &parameters, &signed_headers, &body_hash).ok_or_else(Fault::mismatch)?;
-    let signature = decode_hex(&claim.signature).ok_or_else(Fault::mismatch)?;
+    let signature = base16ct::mixed::decode_vec(&claim.signature).map_err(|_| Fault::mismatch())?;
     sign(secret, &scope, &date, &canonical).verify_slice(&signature).map_err(|_| Fault::mismatch())?;
     Ok(scope.key_id.to_owned())
 }
@@ -543,36 +544,13 @@ fn joined_values(headers: &HeaderMap, name: &str) -> Option<Vec<u8>> {
 
 /// Percent-encodes all but the unreserved characters of RFC 3986.
 fn encode(bytes: &[u8], into: &mut String) {
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            into.push(char::from(byte));
-        } else {
-            *into += &format!("%{byte:02X}");
-        }
-    }
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    into.extend(percent_encode(bytes, RESERVED));
 }
 
 /// Percent-decodes. Leaves `+` and invalid escapes unchanged.
 fn decode(text: &str) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        let escaped = if *first == b'%' { tail.first_chunk().and_then(hex_byte) } else { None };
-        bytes.push(escaped.unwrap_or(*first));
-        rest = if escaped.is_some() { &tail[2..] } else { tail };
-    }
-    bytes
-}
-
-/// Decodes text in hex; `None` if it is invalid.
-fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let (digits, odd) = text.as_bytes().as_chunks();
-    if odd.is_empty() { digits.iter().map(hex_byte).collect() } else { None }
-}
-
-fn hex_byte(digits: &[u8; 2]) -> Option<u8> {
-    let [high, low] = digits.map(|digit| char::from(digit).to_digit(16));
-    u8::try_from(high? << 4 | low?).ok()
+    percent_decode_str(text).collect()
 }
 
 #[cfg(test)]

@@ -70,12 +70,8 @@ impl TraceParent {
 
 /// Parses exactly `N` bytes in lower-case hexadecimal digits.
 fn hex_bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    if text.len() != 2 * N || !text.bytes().all(is_digit) {
-        return None;
-    }
-    let number = u128::from_str_radix(text, 16).ok()?;
-    number.to_be_bytes().last_chunk().copied()
+    let mut bytes = [0; N];
+    base16ct::lower::decode(text, &mut bytes).ok()?.try_into().ok()
 }
 
 impl fmt::Display for TraceParent {
