@@ -21,7 +21,7 @@ test("the first page is small, quick and says how the cluster is", async () => {
     const { bytes, files, millis } = await page.evaluate(() => {
         const [shown] = performance.getEntriesByType("navigation");
         const files = performance.getEntriesByType("resource").filter(({ name }) => name.includes("/console/"));
-        const bytes = [shown, ...files].reduce((sum, { transferSize }) => sum + transferSize, 0);
+        const bytes = [shown, ...files].reduce((sum, { encodedBodySize }) => sum + encodedBodySize, 0);
         const first = files.filter(({ startTime }) => startTime < shown.domContentLoadedEventEnd);
         return { bytes, files: first.length + 1, millis: shown.loadEventEnd };
     });

@@ -6,16 +6,13 @@
 //! alone: `dynamodb::files` reads the files that it imports. This module only serves files.
 //!
 //! Data from tables never becomes markup: the page builds text nodes (`dom.js`), and its content security policy
-//! forbids other origins, frames, and all inline scripts and styles but the page's own.
+//! forbids other origins, frames, and inline scripts and styles.
 //!
-//! Every file costs a browser milliseconds, whatever its size. So the first page is one file: the style and the modules
-//! that it needs are put into `index.html` (`first`). The rest (plots, dialogs, signing, the other pages) is imported when
-//! needed, and prefetched once the first page is shown. `tests/bench/console` measures this.
+//! Every file costs a browser milliseconds, whatever its size. So `index.html` names the few that the first page needs. The
+//! rest (plots, dialogs, signing, the other pages) is imported when needed, and prefetched once the first page is shown.
 //!
 //! Deliberately absent: sessions and cookies (the browser tab keeps the access key), any state of its own.
 
-mod compact;
 mod files;
-mod first;
 
 pub(crate) use files::routes;

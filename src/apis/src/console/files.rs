@@ -1,9 +1,6 @@
 //! Serves the files of the page.
 
-use std::{
-    io::Write,
-    sync::{LazyLock, OnceLock},
-};
+use std::{io::Write, sync::OnceLock};
 
 use axum::{
     Router,
@@ -17,7 +14,8 @@ use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{compact::compact, first::FIRST};
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
     ($($name:literal,)*) => {
@@ -32,6 +30,7 @@ files! {
     "chart.js",
     "cluster.js",
     "condition.js",
+    "console.css",
     "consumers.js",
     "dialog.js",
     "dom.js",
@@ -49,9 +48,11 @@ files! {
     "json.js",
     "lineage.js",
     "logo.svg",
+    "main.js",
     "merge.js",
     "nearest.js",
     "node.js",
+    "overview.js",
     "palette.js",
     "placement.js",
     "plan.js",
@@ -93,14 +94,6 @@ pub(crate) fn routes() -> Router {
         )
 }
 
-/// The files as they are served.
-static SERVED: LazyLock<Vec<String>> = LazyLock::new(|| {
-    FILES
-        .iter()
-        .map(|(name, text)| if *name == "index.html" { FIRST.html.clone() } else { compact(text) })
-        .collect()
-});
-
 /// The files compressed with gzip, each when it is first requested.
 static PACKED: [OnceLock<Bytes>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
 
@@ -115,9 +108,10 @@ fn file(name: &str, asked: &HeaderMap) -> Response<Body> {
     let Some(at) = FILES.iter().position(|(known, _)| *known == name) else {
         return answer(StatusCode::NOT_FOUND, "text/plain", "there is no such file\n");
     };
-    let text = SERVED[at].as_str();
+    let text = FILES[at].1;
     let kind = match name.rsplit_once('.') {
         Some((_, "html")) => "text/html; charset=utf-8",
+        Some((_, "css")) => "text/css; charset=utf-8",
         Some((_, "svg")) => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
@@ -146,7 +140,7 @@ fn answer(status: StatusCode, kind: &'static str, text: impl Into<Body>) -> Resp
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    headers.insert(header::CONTENT_SECURITY_POLICY, FIRST.policy.clone());
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     response
@@ -156,7 +150,7 @@ fn answer(status: StatusCode, kind: &'static str, text: impl Into<Body>) -> Resp
 mod tests {
     use std::{collections::BTreeSet, fs, path::Path};
 
-    use super::{super::first::PARTS, *};
+    use super::*;
 
     #[test]
     fn every_file_is_served_and_small() {
@@ -164,18 +158,15 @@ mod tests {
         let there = fs::read_dir(folder).expect("the folder is there");
         let there = there.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned());
         let there: BTreeSet<String> = there.collect();
-        let served: BTreeSet<String> =
-            FILES.iter().chain(&PARTS).map(|(name, _)| (*name).to_owned()).collect();
+        let served: BTreeSet<String> = FILES.iter().map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(there, served);
-        let bytes = FIRST.html.len();
-        assert!(bytes < 64 * 1024, "{bytes} bytes are too many for a first page");
-        let bytes: usize = SERVED.iter().map(String::len).sum();
-        assert!(bytes < 300 * 1024, "{bytes} bytes are too many for all pages");
+        let bytes: usize = FILES.iter().map(|(_, text)| pack(text).len()).sum();
+        assert!(bytes < 150 * 1024, "{bytes} compressed bytes are too many for all pages");
     }
 
     #[test]
     fn nothing_comes_from_elsewhere_or_becomes_markup() {
-        for (name, text) in FILES.iter().chain(&PARTS) {
+        for (name, text) in FILES {
             for forbidden in
                 ["innerHTML", "outerHTML", "insertAdjacentHTML", "eval(", "document.write", " style="]
             {

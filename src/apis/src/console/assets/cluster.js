@@ -9,8 +9,7 @@
 /** How far back rates and lags are kept and plotted. */
 export const SPAN_MILLIS = 600_000;
 
-/** This module runs twice: as a part of the first page, and as a file that the other pages import. Both share the state. */
-export const state = globalThis.watertable ??= {
+export const state = {
     /** The access key requests are signed with; null: they are not, which a cluster without keys accepts. */
     key: null,
     /** Why the node wants a key, while it does. */
