@@ -23,7 +23,10 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use watertable_client::{Expression, Kind};
-use watertable_core::model::{AttributeName, Item, limits::RECORDS_PER_PAGE_MAX};
+use watertable_core::{
+    backoff::Backoff,
+    model::{AttributeName, Item, limits::RECORDS_PER_PAGE_MAX},
+};
 
 use super::{
     Error,
@@ -42,11 +45,8 @@ const AUTHORIZATION: &str = "AWS4-HMAC-SHA256 Credential=BENCH/20260101/us-east-
 /// The day in the credential.
 const DATE: &str = "20260101T000000Z";
 
-/// Pause before the first repetition of a call; doubles with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-
-/// Longest pause.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses before the repetitions of a call.
+const BACKOFF: Backoff = Backoff::from_millis(10, 500);
 
 /// Precedes the size of each record.
 const SIZE: Needle = Needle::new(b"\"SizeBytes\":");
@@ -206,7 +206,7 @@ impl Connection {
         render(&mut self.request);
         let body = self.request.split().freeze();
         let until = Instant::now() + self.deadline;
-        let mut pause = PAUSE_MIN;
+        let mut pause = BACKOFF.first;
         loop {
             let attempt = tokio::time::timeout_at(until, self.attempt(call, body.clone())).await;
             let Err(fault) = attempt.unwrap_or(Err(Fault::Lost)) else { return Ok(&self.answer) };
@@ -215,7 +215,7 @@ impl Connection {
                 return Err(Failure { kind, reason: fault.reason() });
             }
             tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
+            pause = BACKOFF.after(pause);
         }
     }
 

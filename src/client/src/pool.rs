@@ -1,6 +1,6 @@
 //! The known nodes and the connections to them.
 //!
-//! A node that does not answer is skipped for `DOWN_MIN`, doubling up to `DOWN_MAX` while it stays silent. So an
+//! A node that does not answer is skipped for a time (`DOWN`) that grows while it stays silent. So an
 //! address that is not reachable from here (a cluster behind address translation) is not tried by every call.
 //!
 //! The cluster also names its nodes in a header. Those are a reserve: they get calls only while no other node is left.
@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
+use watertable_core::backoff::Backoff;
 use watertable_wire::rpc::{Authorities, Connector, FRAME_BYTES_MAX, SecureConnector};
 
 use super::Options;
 use super::binding::Binding;
 use super::error::{Error, Kind};
 
-const DOWN_MIN: Duration = Duration::from_millis(500);
-const DOWN_MAX: Duration = Duration::from_secs(30);
+const DOWN: Backoff = Backoff::from_millis(500, 30_000);
 /// How long a node counts as slow after it was.
 pub(super) const SLOW_FOR: Duration = Duration::from_secs(10);
 /// How often to ask the cluster for its nodes.
@@ -236,7 +236,7 @@ impl Pool {
             return;
         }
         let silences = node.silences.fetch_add(1, Ordering::Relaxed);
-        let pause = DOWN_MIN.saturating_mul(1 << silences.min(10)).min(DOWN_MAX);
+        let pause = DOWN.nth(silences);
         node.down_until_ms.store(self.now_ms() + pause.as_millis() as u64, Ordering::Relaxed);
     }
 

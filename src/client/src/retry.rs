@@ -7,16 +7,14 @@ use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 use tonic_types::StatusExt;
+use watertable_core::backoff::Backoff;
 
 use super::error::Sent;
 use super::error::{Answer, Error, kind_of};
 use super::method::Intent;
 
-/// Pause before the first repetition; doubles with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-
-/// Longest pause.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses before the repetitions of a call.
+const BACKOFF: Backoff = Backoff::from_millis(10, 500);
 
 /// Creates idempotency keys. All attempts of a call share one key; no other call of any client has the same.
 pub(super) struct Keys {
@@ -164,7 +162,7 @@ pub(super) fn decide(intent: Intent, sent: Sent, code: Code) -> Decision {
 
 /// The pause before repetition number `attempt` (from 0). Half is fixed, half random; at least what the node asked.
 pub(super) fn pause(attempt: u32, chance: u64, asked: Option<Duration>) -> Duration {
-    let full = PAUSE_MIN.saturating_mul(1 << attempt.min(10)).min(PAUSE_MAX);
+    let full = BACKOFF.nth(attempt);
     let half = full / 2;
     let spread = half.mul_f64((chance >> 11) as f64 / (1u64 << 53) as f64);
     (half + spread).max(asked.unwrap_or_default())
@@ -227,10 +225,10 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_a_bound_and_heed_the_node() {
-        assert_eq!(pause(0, 0, None), PAUSE_MIN / 2);
-        assert!(pause(0, u64::MAX, None) <= PAUSE_MIN);
-        assert_eq!(pause(3, 0, None), PAUSE_MIN * 4);
-        assert!(pause(1000, u64::MAX, None) <= PAUSE_MAX);
+        assert_eq!(pause(0, 0, None), BACKOFF.first / 2);
+        assert!(pause(0, u64::MAX, None) <= BACKOFF.first);
+        assert_eq!(pause(3, 0, None), BACKOFF.first * 4);
+        assert!(pause(1000, u64::MAX, None) <= BACKOFF.longest);
         assert_eq!(pause(0, 0, Some(Duration::from_secs(2))), Duration::from_secs(2));
     }
 

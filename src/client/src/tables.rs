@@ -5,7 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::{Request, metadata::AsciiMetadataValue};
-use watertable_core::model::{AttributeName, TableName};
+use watertable_core::{
+    backoff::Backoff,
+    model::{AttributeName, TableName},
+};
 use watertable_wire::rpc::{CLUSTER_HEADER, NO_CLUSTER, is_of_tls, wire::v1};
 
 use super::{
@@ -18,8 +21,7 @@ use super::{
 };
 
 /// Pauses between two checks of a table.
-const LOOK_MIN: Duration = Duration::from_millis(10);
-const LOOK_MAX: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::from_millis(10, 250);
 
 impl Client {
     /// Creates a table. It can be used once `wait_active` returns.
@@ -292,7 +294,7 @@ impl Client {
         look: impl AsyncFn() -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let deadline = Instant::now() + timeout;
-        let mut pause = LOOK_MIN;
+        let mut pause = BACKOFF.first;
         loop {
             match look().await {
                 Ok(Some(found)) => return Ok(found),
@@ -304,7 +306,7 @@ impl Client {
                 return Err(Error::local(Kind::Unavailable, format!("{what} within {timeout:?}")));
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LOOK_MAX);
+            pause = BACKOFF.after(pause);
         }
     }
 }

@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod archive;
+pub mod backoff;
 pub mod catalog;
 pub mod delivery;
 pub mod expression;

@@ -8,6 +8,7 @@ use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
 };
+use watertable_core::backoff::Backoff;
 use watertable_encryption::{ArchiveKey, MasterKey};
 
 use watertable_sdk::CredentialSource;
@@ -20,9 +21,8 @@ use super::{
 
 /// How long a command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause after a failure doubles from the first to the longest.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_LONGEST: Duration = Duration::from_secs(5);
+/// The pauses after failures.
+const BACKOFF: Backoff = Backoff::from_millis(100, 5000);
 
 /// Where a master key comes from. As text: `file:PATH`, `env:NAME`, `command:PROGRAM ARGUMENTS` or `kms:URL#KEY`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,7 +152,7 @@ impl KeySource {
         deadline: Instant,
         attempt: impl Fn() -> F,
     ) -> Result<T, KeySourceError> {
-        let mut pause = PAUSE_FIRST;
+        let mut pause = BACKOFF.first;
         loop {
             match attempt().await {
                 Ok(found) => return Ok(found),
@@ -165,7 +165,7 @@ impl KeySource {
                 }
             }
             sleep(pause).await;
-            pause = PAUSE_LONGEST.min(pause * 2);
+            pause = BACKOFF.after(pause);
         }
     }
 

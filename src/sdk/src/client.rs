@@ -13,14 +13,13 @@ use http_body_util::Full;
 use hyper::{Request, Uri};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
-use watertable_core::access::Unsigned;
+use watertable_core::{access::Unsigned, backoff::Backoff};
 use watertable_net::http_client::{HttpAnswer, HttpError};
 
 use crate::{CredentialsError, Network, Provider, endpoints::is_of_aws, machine_ms, random};
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::from_millis(25, 2000);
 /// A page has 1 MiB of items, which take several times that in JSON.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The header `Date` has whole seconds, and takes time to arrive. So a smaller difference of clocks is not noticed.
@@ -236,7 +235,7 @@ impl Client {
     /// Makes a call, and returns the body of its response.
     pub async fn send(&self, call: Call<'_>) -> Result<Bytes, Fault> {
         let deadline = Instant::now() + self.retry_timeout;
-        let mut pause = PAUSE_MIN;
+        let mut pause = BACKOFF.first;
         let mut is_unknown = false;
         let mut is_corrected = false;
         loop {
@@ -262,7 +261,7 @@ impl Client {
                 return Err(if is_unknown { Fault::Unknown(why) } else { Fault::Unavailable(why) });
             }
             sleep(pause.mul_f64(0.5 + (random() % 512) as f64 / 1024.0)).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            pause = BACKOFF.after(pause);
         }
     }
 

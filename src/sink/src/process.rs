@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use watertable_client::Client;
-use watertable_core::model::TableName;
+use watertable_core::{backoff::Backoff, model::TableName};
 
 use crate::{
     Error, Options, Phase, Status, TableStatus,
@@ -30,8 +30,8 @@ use crate::{
 };
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The longest pause before a destination that refuses all items is tried again. Each try writes the whole backlog.
-const REFUSING_DELAY_MAX: Duration = Duration::from_secs(8);
+/// The pauses before a destination that refuses all items is tried again. Each try writes the whole backlog.
+const REFUSALS: Backoff = Backoff { first: RETRY_DELAY, longest: Duration::from_secs(8) };
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a sink has ended without an error.
@@ -191,7 +191,7 @@ impl<'a> Process<'a> {
                 Ok(SessionEnd::Refusing(why)) => {
                     // The first few of the refused items have gone to the failure table.
                     self.retry_failures_of_mirrors().await;
-                    (why, REFUSING_DELAY_MAX.min(delay * 2))
+                    (why, REFUSALS.after(delay))
                 }
                 Err(Error::Unavailable(why)) => (why, RETRY_DELAY),
                 Err(Error::Stopped(why) | Error::Violated(why))
@@ -210,7 +210,7 @@ impl<'a> Process<'a> {
                     if self.options.failure_table.is_some() && !self.options.until_idle =>
                 {
                     self.passes.lock().await.begin_for_constraint(self.options.tables.len());
-                    (explain_violation(&why, last_retry_error.as_deref()), REFUSING_DELAY_MAX.min(delay * 2))
+                    (explain_violation(&why, last_retry_error.as_deref()), REFUSALS.after(delay))
                 }
                 Err(error) => return Err(error),
             };

@@ -15,7 +15,7 @@ use std::{
 
 use tokio::time::Instant;
 use watertable_client::{self as client, BatchGet, Code};
-use watertable_core::stream::Cursor;
+use watertable_core::{backoff::Backoff, stream::Cursor};
 
 use crate::{
     Error,
@@ -30,9 +30,8 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Keys in one read of a table.
 const KEYS_MAX: usize = 25;
 
-/// The pause between the passes that a sink makes by itself doubles from the first to the second of these.
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The pauses between the passes that a sink makes by itself.
+const BACKOFF: Backoff = Backoff::from_millis(5000, 600_000);
 
 /// When a mirror's sink tries its failures again. A destination that was broken only briefly has refused too few items to count as
 /// broken, and their rows would otherwise be missing until the next start.
@@ -49,10 +48,10 @@ impl Schedule {
             self.pause = None;
             return false;
         }
-        let (began, length) = *self.pause.get_or_insert((now, PAUSE_MIN));
+        let (began, length) = *self.pause.get_or_insert((now, BACKOFF.first));
         let is_due = now >= began + length;
         if is_due {
-            self.pause = Some((now, PAUSE_MAX.min(length * 2)));
+            self.pause = Some((now, BACKOFF.after(length)));
         }
         is_due
     }

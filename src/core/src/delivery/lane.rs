@@ -27,7 +27,10 @@ use bytes::Bytes;
 use super::progress::{BatchProgress, LaneProgress, WindowProgress};
 use super::response::{CallFailure, FailureCause, STATE_BYTES_MAX, Verdict};
 use super::settings::Settings;
-use crate::stream::{Cursor, SequenceNumber};
+use crate::{
+    backoff::Backoff,
+    stream::{Cursor, SequenceNumber},
+};
 
 /// Largest batch, bytes of its records' events. Source: AWS Lambda Developer Guide, "Lambda quotas" (6 MB for a
 /// synchronous call), less room for the rest of the event and for the state of a window.
@@ -212,7 +215,7 @@ impl BatchState {
 
 /// A pause that has been doubled so often, up to [`PAUSE_MS_MAX`].
 fn doubled(first_ms: u64, times: u32) -> u64 {
-    first_ms.saturating_mul(1 << times.min(20)).min(PAUSE_MS_MAX)
+    Backoff::from_millis(first_ms, PAUSE_MS_MAX).nth(times).as_millis() as u64
 }
 
 #[derive(Clone, Debug)]

@@ -9,15 +9,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
-use watertable_core::model::id::GroupId;
+use watertable_core::{backoff::Backoff, model::id::GroupId};
 use watertable_raft as raft;
 
 use crate::node::{Node, Replica};
 
-/// How long a leader may go without serving or making progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout doubles whenever the leader steps down, up to this limit.
-const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// How long a leader may go without serving or making progress. That grows whenever it steps down.
+const STALL_TIMEOUTS: Backoff = Backoff::from_millis(2000, 30_000);
 
 /// A leading replica at one moment.
 #[derive(Clone, Copy)]
@@ -43,7 +41,7 @@ struct Watchdog {
 
 impl Watchdog {
     fn new() -> Self {
-        Self { stall: None, timeout: STALL_TIMEOUT }
+        Self { stall: None, timeout: STALL_TIMEOUTS.first }
     }
 
     /// Whether the replica must step down now. `view` is `None` if it does not lead.
@@ -66,7 +64,7 @@ impl Watchdog {
         if now - since < timeout {
             return false;
         }
-        *self = Self { stall: None, timeout: (self.timeout * 2).min(STALL_TIMEOUT_MAX) };
+        *self = Self { stall: None, timeout: STALL_TIMEOUTS.after(self.timeout) };
         true
     }
 }

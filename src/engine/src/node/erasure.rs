@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use watertable_core::{
+    backoff::Backoff,
     model::id::GroupId,
     partition::{
         Control,
@@ -67,8 +68,7 @@ impl EraseWithin {
 
     /// The pause after a step has failed, which had failed so many times before.
     pub(crate) fn retry_pause(self, earlier_failures: u32) -> Duration {
-        let doubled = self.check_interval().saturating_mul(2u32.saturating_pow(earlier_failures));
-        doubled.min(self.0 / 20)
+        Backoff { first: self.check_interval(), longest: self.0 / 20 }.nth(earlier_failures)
     }
 
     /// The age at which a change of a table without a stream is trimmed, however few changes the table has.

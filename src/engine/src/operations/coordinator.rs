@@ -15,6 +15,7 @@ use tokio::{
     time::Instant,
 };
 use watertable_core::{
+    backoff::Backoff,
     model::id::{CallId, GroupId, TransactionId},
     partition::{
         CancelReason, Commit, ItemWriteOutput, StepResult, TransactionAttempt, TransactionStep, Write,
@@ -26,8 +27,8 @@ use crate::node::{Error, Node};
 
 /// How long a transaction that conflicts with locks is retried.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest backoff between attempts, ms.
-const BACKOFF_MS_MAX: u64 = 64;
+/// The longest pauses between attempts.
+const BACKOFF: Backoff = Backoff::from_millis(2, 64);
 
 /// The writes of a transaction, with stored keys.
 pub(super) struct Transaction {
@@ -131,7 +132,7 @@ async fn retry(
 
 /// Waits a random time, so that conflicting transactions do not conflict again.
 pub(super) async fn back_off(node: &Node, round: u32) {
-    let max_ms = (2 << round.min(5)).min(BACKOFF_MS_MAX);
+    let max_ms = BACKOFF.nth(round).as_millis() as u64;
     tokio::time::sleep(Duration::from_millis(1 + node.random() % max_ms)).await;
 }
 

@@ -1,6 +1,11 @@
 //! Lists the shards of the stream, and decides which of them are to be read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use watertable_core::backoff::Backoff;
 
 use super::{ListedShard, Now, Request, Slot};
 
@@ -26,7 +31,7 @@ pub(super) struct Listing {
     /// What the pages have had so far, and the shard to go on after.
     partial: Option<(Listed, Option<String>)>,
     next_ms: u64,
-    backoff_ms: u64,
+    pause: Duration,
 }
 
 impl Listing {
@@ -47,7 +52,7 @@ impl Listing {
     /// Has the shards listed soon, because one has ended or a listing has failed.
     pub(super) fn hurry(&mut self) {
         self.next_ms = 0;
-        self.backoff_ms = 0;
+        self.pause = Duration::ZERO;
     }
 
     pub(super) fn on_page(
@@ -72,9 +77,9 @@ impl Listing {
 
     /// Sets the time of the next listing.
     pub(super) fn schedule(&mut self, awaits_children: bool, now: Now) {
-        self.backoff_ms =
-            if awaits_children { (2 * self.backoff_ms).clamp(PAUSE_MS, INTERVAL_MS) } else { INTERVAL_MS };
-        self.next_ms = self.next_ms.min(now.monotonic_ms + self.backoff_ms);
+        let backoff = Backoff::from_millis(PAUSE_MS, INTERVAL_MS);
+        self.pause = if awaits_children { backoff.after(self.pause) } else { backoff.longest };
+        self.next_ms = self.next_ms.min(now.monotonic_ms + self.pause.as_millis() as u64);
     }
 }
 

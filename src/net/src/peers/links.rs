@@ -16,6 +16,7 @@ use futures::{StreamExt, future::join_all, stream};
 use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Status;
+use watertable_core::backoff::Backoff;
 use watertable_wire::rpc::{
     Io,
     wire::peer::{Barrier, CallRequest, Frame, LinkHello, Message, message::Body},
@@ -71,12 +72,13 @@ struct Dialler {
 
 impl Dialler {
     async fn run(self) {
-        let mut pause_pings = 1;
+        let backoff = Backoff { first: self.shared.ping, longest: self.shared.ping * REDIAL_PINGS_MAX };
+        let mut pause = backoff.first;
         loop {
             match timeout(CONNECT_TIMEOUT, self.dial()).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok((reader, writer)) => {
                     tracing::debug!(node = self.peer.node.0, thread = self.thread, "a link is open");
-                    pause_pings = 1;
+                    pause = backoff.first;
                     match self.thread {
                         Some(thread) => self.carry_messages(thread, reader, writer).await,
                         None => self.carry_calls(reader, writer).await,
@@ -84,10 +86,10 @@ impl Dialler {
                 }
                 Err(error) => {
                     tracing::debug!(node = self.peer.node.0, %error, "could not open a link");
-                    pause_pings = REDIAL_PINGS_MAX.min(2 * pause_pings);
+                    pause = backoff.after(pause);
                 }
             }
-            tokio::time::sleep(self.shared.ping * pause_pings).await;
+            tokio::time::sleep(pause).await;
         }
     }
 

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use watertable_core::backoff::Backoff;
 
 use super::owned::OutgoingBatch;
 
-/// The pause before the second attempt. It doubles with each further one.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pauses between the attempts of a batch.
+const BACKOFF: Backoff = Backoff::from_millis(100, 30_000);
 
 pub(super) struct InFlight {
     batch: OutgoingBatch,
@@ -40,8 +40,7 @@ impl InFlight {
 }
 
 fn pause_after(attempt: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(attempt.saturating_sub(1));
-    PAUSE_FIRST.saturating_mul(factor).min(PAUSE_MAX)
+    BACKOFF.nth(attempt.saturating_sub(1))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use watertable_core::{
+    backoff,
     catalog::Partition,
     model::id::GroupId,
     partition::{Space, Span, range_of},
@@ -39,8 +40,8 @@ use crate::node::{
     routing::partition::{PartitionRequest, ReadFrom},
 };
 
-/// The longest pause after a copy has been found incomplete.
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The pauses after a copy has been found incomplete.
+const BACKOFF: backoff::Backoff = backoff::Backoff { first: RETRY_PAUSE, longest: Duration::from_secs(600) };
 
 /// Reads the first items of a range that a replica can read by their keys. The page may lack other items of the range.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -109,7 +110,7 @@ impl Backoff {
 
     fn on_incomplete(&mut self, group: GroupId, space: Space, reason: &str) {
         let previous = self.pauses.get(&(group, space));
-        let length = previous.map_or(RETRY_PAUSE, |pause| PAUSE_MAX.min(pause.length * 2));
+        let length = previous.map_or(BACKOFF.first, |pause| BACKOFF.after(pause.length));
         self.pauses
             .insert((group, space), Pause { since: Instant::now(), length, reason: reason.to_owned() });
     }

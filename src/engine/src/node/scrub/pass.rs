@@ -7,12 +7,10 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 use watertable_core::{
+    backoff::Backoff,
     catalog::{Catalog, Partition},
     health::dissenters,
-    model::{
-        format,
-        id::{GroupId, NodeId},
-    },
+    model::id::{GroupId, NodeId},
     partition::Span,
 };
 
@@ -28,9 +26,8 @@ const TRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long a replica may take to respond, or to reach the entry that asks for its digest.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first and the longest pause between two questions for a digest.
-const POLL_MIN: Duration = Duration::from_millis(20);
-const POLL_MAX: Duration = Duration::from_secs(1);
+/// The pauses between the questions for a digest.
+const POLLS: Backoff = Backoff::from_millis(20, 1000);
 
 pub(super) async fn run(node: &Node, is_urgent: bool) {
     let catalog = node.catalog();
@@ -220,7 +217,7 @@ async fn compare(node: &Node, group: GroupId, holders: &[NodeId], is_urgent: boo
 /// Waits for as long as a replica computes its digest.
 async fn await_digest(node: &Node, holder: NodeId, group: GroupId, index: u64) -> DigestState {
     let mut deadline = Instant::now() + REPLICA_TIMEOUT;
-    let mut pause = POLL_MIN;
+    let mut pause = POLLS.first;
     while node.is_up(holder) && Instant::now() < deadline {
         match ask_replica(node, holder, group, GetDigest { index }, deadline).await {
             Ok(DigestState::Computing) => deadline = Instant::now() + REPLICA_TIMEOUT,
@@ -228,7 +225,7 @@ async fn await_digest(node: &Node, holder: NodeId, group: GroupId, index: u64) -
             Ok(state) => return state,
         }
         sleep(pause).await;
-        pause = POLL_MAX.min(2 * pause);
+        pause = POLLS.after(pause);
     }
     DigestState::Missing
 }
