@@ -4,11 +4,9 @@ mod repairs;
 mod schedule;
 mod timeline;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use watertable_core::{partition::CommittedEntry, stream::StreamArn};
 
 use self::{
@@ -26,10 +24,7 @@ use crate::{
     plan::{CLIENT_HOSTS, FaultKind, Plan, Scenario},
     trace::{self, Trace},
     verdict::{Marks, Outcome, Violation},
-    world::{
-        World, client_host,
-        machine::{erase_within, lock},
-    },
+    world::{World, client_host, machine::erase_within},
 };
 
 /// The longest simulated time of each stage. `END_MAX` is longer than the deadline of any call.
@@ -78,7 +73,7 @@ pub fn run(plan: &Plan, shown: Shown) -> Outcome {
     let verdict = trace.during(|| run.play());
     trace.mark(&mut run.marks);
     let (trace_hash, trace_lines) = trace.digest();
-    let trims_ms = lock(&run.oracle).trims().map(|(first, last)| (first / 1_000, last / 1_000));
+    let trims_ms = run.oracle.lock().trims().map(|(first, last)| (first / 1_000, last / 1_000));
     Outcome {
         violation: verdict.err(),
         marks: run.marks,
@@ -132,7 +127,7 @@ impl Run {
         let shared = Shared::new(plan);
         let oracle = Arc::<Mutex<Oracle>>::default();
         let told = oracle.clone();
-        let on_commit = Arc::new(move |commit: CommittedEntry<'_>| lock(&told).on_commit(commit, now()));
+        let on_commit = Arc::new(move |commit: CommittedEntry<'_>| told.lock().on_commit(commit, now()));
         let mut world = trace.during(|| World::new(plan, on_commit));
         let judged = Arc::default();
         trace.during(|| {
@@ -182,8 +177,8 @@ impl Run {
         self.repair()?;
         self.pass(Duration::from_millis(self.plan.rest_ms))?;
         self.shared.enter(Stage::Judging);
-        self.until("serve", JUDGE_MAX, |run| lock(&run.judged).is_some())?;
-        if let Some(Err(error)) = lock(&self.judged).take() {
+        self.until("serve", JUDGE_MAX, |run| run.judged.lock().is_some())?;
+        if let Some(Err(error)) = self.judged.lock().take() {
             return Err(Violation::new("liveness", error));
         }
         self.deliver()?;
@@ -211,7 +206,7 @@ impl Run {
     fn consult_oracle(&self) {
         let catalog = self.world.machines.iter().find_map(|machine| Some(machine.node()?.catalog()));
         let catalog = catalog.expect("the cluster has converged");
-        let oracle = lock(&self.oracle);
+        let oracle = self.oracle.lock();
         self.shared.history(|history| {
             for table in &mut history.tables {
                 for stream in &mut table.streams {
@@ -261,7 +256,7 @@ impl Run {
         let deadline = self.world.sim.elapsed() + EXPIRE_MAX;
         loop {
             let has_leftovers =
-                self.observer.search_logs(&self.world, &lock(&self.oracle), &mut self.marks)?;
+                self.observer.search_logs(&self.world, &self.oracle.lock(), &mut self.marks)?;
             if self.plan.scenario != Scenario::Trimming || self.world.sim.elapsed() > deadline {
                 return Ok(());
             }
@@ -385,7 +380,7 @@ impl Run {
         let lives: Vec<u64> = self.world.machines.iter().map(|machine| machine.life()).collect();
         self.world.begin(&fault.kind, fault.for_ms);
         if matches!(fault.kind, FaultKind::DisksGoBack { .. }) {
-            self.oracle_of_snapshots = lock(&self.oracle).clone();
+            self.oracle_of_snapshots = self.oracle.lock().clone();
             self.shared.history(|history| history.chronicle.kept_until = now);
         }
         let has_crashed = |node: &usize| self.world.machines[*node].life() > lives[*node];
@@ -403,11 +398,11 @@ impl Run {
         if matches!(kind, FaultKind::MajorityLost { .. }) {
             // The survivor begins a new cluster, whose logs give the lost indexes to other entries.
             self.observer = observer_of(&self.plan);
-            *lock(&self.oracle) = Oracle::default();
+            *self.oracle.lock() = Oracle::default();
         }
         if matches!(kind, FaultKind::DisksGoBack { .. }) {
             self.observer = observer_of(&self.plan);
-            *lock(&self.oracle) = std::mem::take(&mut self.oracle_of_snapshots);
+            *self.oracle.lock() = std::mem::take(&mut self.oracle_of_snapshots);
         }
     }
 
@@ -433,7 +428,7 @@ impl Run {
         }
         self.observer.observe(&self.world, &mut self.marks)?;
         self.shared.update_majorities(|before| self.world.majorities(self.observer.last(), before));
-        self.observer.watch_retention(&self.world, &lock(&self.oracle), micros(now), &mut self.marks)?;
+        self.observer.watch_retention(&self.world, &self.oracle.lock(), micros(now), &mut self.marks)?;
         self.timeline.note_look(micros(now) / 1_000, self.observer.last());
         if let Some((invariant, what)) = self.shared.violation() {
             return Err(Violation::new(invariant, what + &self.observer.state(&self.world)));
@@ -521,7 +516,7 @@ async fn clients(
         if host == 0 {
             shared.reached(Stage::Judging).await;
             let result = actors::judge(&shared).await.map_err(|error| format!("{error:#}"));
-            *lock(&judged) = Some(result);
+            *judged.lock() = Some(result);
         }
         Ok(())
     };

@@ -4,21 +4,18 @@ use std::{
     cell::Cell,
     fmt,
     io::{self, Write},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter,
     fmt::{MakeWriter, format::Writer, time::FormatTime},
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{
-    history::Micros,
-    verdict::Marks,
-    world::machine::{elapsed, lock},
-};
+use crate::{history::Micros, verdict::Marks, world::machine::elapsed};
 
 /// The exit code of a process whose output is no longer read: the same as after SIGPIPE.
 pub const UNHEARD: u8 = 141;
@@ -129,24 +126,24 @@ impl Trace {
 
     /// Hash and number of the lines so far.
     pub fn digest(&self) -> (u64, u64) {
-        let state = lock(&self.0);
+        let state = self.0.lock();
         (state.hash.digest(), state.lines)
     }
 
     /// The losses of triggers that nodes have logged so far.
     pub fn losses(&self) -> Vec<LoggedLoss> {
-        lock(&self.0).losses.clone()
+        self.0.lock().losses.clone()
     }
 
     /// How many lines have counted as a mark so far.
     pub fn count(&self, mark: &str) -> u64 {
         let at = COUNTED.iter().position(|(_, counted)| *counted == mark).expect("the mark is counted");
-        lock(&self.0).counted[at]
+        self.0.lock().counted[at]
     }
 
     /// Adds what the nodes' logs said to the marks.
     pub fn mark(&self, marks: &mut Marks) {
-        let counted = lock(&self.0).counted;
+        let counted = self.0.lock().counted;
         COUNTED.iter().zip(counted).for_each(|((_, mark), count)| marks.add(mark, count));
     }
 }
@@ -162,7 +159,7 @@ impl FormatTime for Stamp {
 
 impl Write for Trace {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.hash.update(bytes);
         if let Ok(line) = std::str::from_utf8(bytes) {
             if let Some(at) = COUNTED.iter().position(|(said, _)| line.contains(said)) {

@@ -1,8 +1,9 @@
 //! Consumers: members that join and leave, copies followed by changes, positions; also while nodes are killed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use futures::StreamExt;
 use tokio::task::JoinHandle;
 use watertable::client::{
@@ -41,9 +42,9 @@ struct Given(Arc<Mutex<BTreeMap<String, Vec<u64>>>>, Arc<Mutex<Vec<String>>>);
 impl Given {
     fn take(&self, batch: &ConsumedBatch) {
         if batch.gap {
-            self.1.lock().unwrap_or_else(PoisonError::into_inner).push(batch.shard_id.clone());
+            self.1.lock().push(batch.shard_id.clone());
         }
-        let mut given = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut given = self.0.lock();
         for record in &batch.records {
             let key = text(&record.keys, "id").expect("a key");
             let number = record.new_image.as_ref().and_then(|image| text(image, "n")).expect("a number");
@@ -52,11 +53,11 @@ impl Given {
     }
 
     fn gaps(&self) -> Vec<String> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.1.lock().clone()
     }
 
     fn all(&self) -> BTreeMap<String, Vec<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Waits until the last number of every key was received.

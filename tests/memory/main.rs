@@ -10,8 +10,8 @@ mod nodes;
 mod requests;
 mod texts;
 
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use counting::Peak;
 use watertable::{
     access::Policy,
@@ -53,7 +53,7 @@ fn is_within_bound(request_bytes: usize, taken: usize) -> bool {
 
 #[test]
 fn requests_stay_within_the_bound() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ONE_AT_A_TIME.lock();
     let (mut random, rounds) = settings();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("a runtime").block_on(async {
@@ -75,7 +75,7 @@ fn requests_stay_within_the_bound() {
 
 #[test]
 fn parsers_of_texts_stay_within_the_bound() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ONE_AT_A_TIME.lock();
     let (mut random, rounds) = settings();
     // `copies`: how many such texts one request may have, which are all kept.
     let check = |text: &str, copies: usize, parse: &dyn Fn(&str) -> bool| {

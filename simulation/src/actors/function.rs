@@ -4,7 +4,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use axum::{
     routing::post,
     serve::Listener,
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use turmoil::net::{TcpListener, TcpStream};
 use watertable_client::{
@@ -31,7 +32,7 @@ use crate::{
     entropy::Random,
     history::{Key, LagReport, Loss, Micros, Notice, Receipt, Received, Receiver},
     plan::{CLIENT_HOSTS, FunctionPlan, Habits},
-    world::{client_host, machine::lock},
+    world::client_host,
 };
 
 /// The port of the first function; below the ephemeral ports.
@@ -237,7 +238,7 @@ impl Owner<'_> {
 
 impl Function {
     fn decide(&self, records: usize) -> Reply {
-        let mut random = lock(&self.random);
+        let mut random = self.random.lock();
         if self.shared.stage() != Stage::Acting {
             return Reply::Fine;
         }

@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use watertable_client::{Client, Error, Kind, Options};
 use watertable_core::{
@@ -21,7 +22,7 @@ use crate::{
     plan::{CLIENT_HOSTS, FaultKind, Plan},
     world::{
         health::{Majorities, Majority},
-        machine::{self, Order, elapsed, lock},
+        machine::{self, Order, elapsed},
         network::Network,
     },
 };
@@ -166,7 +167,7 @@ impl Shared {
 
     /// The faults that last, each with the time when it began.
     pub fn faults(&self) -> MutexGuard<'_, Vec<(Duration, FaultKind)>> {
-        lock(&self.0.faults)
+        self.0.faults.lock()
     }
 
     /// The current stage.
@@ -222,44 +223,44 @@ impl Shared {
 
     /// The healthy majority of a group, if it has one.
     pub fn majority(&self, group: GroupId) -> Option<Majority> {
-        lock(&self.0.majorities).get(&group).cloned()
+        self.0.majorities.lock().get(&group).cloned()
     }
 
     /// Replaces the healthy majorities. `update` gets the previous ones.
     pub fn update_majorities(&self, update: impl FnOnce(&Majorities) -> Majorities) {
-        let mut majorities = lock(&self.0.majorities);
+        let mut majorities = self.0.majorities.lock();
         *majorities = update(&majorities);
     }
 
     /// Notes that an invariant is violated.
     pub fn note_violation(&self, invariant: &'static str, what: String) {
-        lock(&self.0.violation).get_or_insert((invariant, what));
+        self.0.violation.lock().get_or_insert((invariant, what));
     }
 
     /// The first invariant that an actor found violated, and how.
     pub fn violation(&self) -> Option<(&'static str, String)> {
-        lock(&self.0.violation).clone()
+        self.0.violation.lock().clone()
     }
 
     /// Has the operator remove a node.
     pub fn remove(&self, node: u64) {
-        lock(&self.0.to_remove).push(node);
+        self.0.to_remove.lock().push(node);
     }
 
     /// The node that the operator must remove next.
     pub fn to_remove(&self) -> Option<u64> {
-        lock(&self.0.to_remove).last().copied()
+        self.0.to_remove.lock().last().copied()
     }
 
     /// Notes that this node has been removed.
     pub fn is_removed(&self) {
-        lock(&self.0.to_remove).pop();
+        self.0.to_remove.lock().pop();
     }
 
     /// Has some node execute a command on the catalog.
     pub async fn command(&self, command: Command) -> Result<(), node::Error> {
         let (done, outcome) = oneshot::channel();
-        lock(&self.0.orders).push(Order { command, done });
+        self.0.orders.lock().push(Order { command, done });
         // The process of the node may have ended meanwhile: then nobody answers.
         let outcome = tokio::time::timeout(COMMAND_MAX, outcome).await;
         outcome.map_or(Err(node::Error::Unknown), |outcome| outcome.unwrap_or(Err(node::Error::Unknown)))
@@ -267,7 +268,7 @@ impl Shared {
 
     /// Takes the commands that no node executes yet.
     pub fn take_orders(&self) -> Vec<Order> {
-        std::mem::take(&mut lock(&self.0.orders))
+        std::mem::take(&mut self.0.orders.lock())
     }
 
     /// The number of the next operation.
@@ -310,6 +311,6 @@ impl Shared {
 
     /// Reads or changes the history.
     pub fn history<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
-        change(&mut lock(&self.0.history))
+        change(&mut self.0.history.lock())
     }
 }

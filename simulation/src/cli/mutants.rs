@@ -4,14 +4,12 @@ use std::{
     collections::BTreeMap,
     io::{self, Write},
     path::{Path, PathBuf},
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use anyhow::ensure;
 use clap::Args;
+use parking_lot::Mutex;
 
 use super::{
     Children, Job, KILLER, Output,
@@ -31,7 +29,6 @@ use crate::{
         seeds::Seeds,
         switches::Switches,
     },
-    world::machine::lock,
 };
 
 /// The recorded runs, by the names of their mutants.
@@ -281,12 +278,12 @@ impl Mutants {
             Job::Known(_, plan) => serde_json::to_string(plan)?,
             Job::Seed(..) => job.name(),
         };
-        if let Some(passes) = lock(&self.passing).get(&key) {
+        if let Some(passes) = self.passing.lock().get(&key) {
             return Ok(*passes);
         }
         let passes =
             child::run_in(without, job.work(), self.children.timeout(job.scenario()))?.failure.is_none();
-        lock(&self.passing).insert(key, passes);
+        self.passing.lock().insert(key, passes);
         Ok(passes)
     }
 

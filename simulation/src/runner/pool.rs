@@ -1,10 +1,8 @@
 //! Runs several jobs at once on a few threads, and reports their results to the calling thread.
 
-use std::{
-    num::NonZeroUsize,
-    sync::{Mutex, PoisonError, mpsc::sync_channel},
-    thread,
-};
+use std::{num::NonZeroUsize, sync::mpsc::sync_channel, thread};
+
+use parking_lot::Mutex;
 
 /// The number of cores.
 pub fn cores() -> usize {
@@ -27,7 +25,7 @@ pub fn each<J: Send, R: Send, E: Send>(
             let (next, work, send) = (&next, &work, send.clone());
             scope.spawn(move || {
                 loop {
-                    let job = next.lock().unwrap_or_else(PoisonError::into_inner)();
+                    let job = next.lock()();
                     let Some(job) = job else { return };
                     // After an error nothing receives results.
                     if send.send(work(job)).is_err() {

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::select};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use watertable_apis::server;
 use watertable_core::{
@@ -50,11 +51,6 @@ const STALL_POLL: Duration = Duration::from_millis(50);
 /// Simulated time since the run began, as seen by the host that is running.
 pub fn elapsed() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
-}
-
-/// Locks a mutex, even if a thread panicked while it held the lock.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A clock that drifts and can be set wrong.
@@ -286,7 +282,7 @@ impl Machine {
 
     /// The node, if it has started.
     pub fn node(&self) -> Option<Node> {
-        lock(&self.node).clone()
+        self.node.lock().clone()
     }
 
     /// Marks the machine as lost: it is never started again.
@@ -306,12 +302,12 @@ impl Machine {
 
     /// The newest term of a group that was saved before a crash; 0 if there is none.
     pub fn saved_term(&self, group: GroupId) -> u64 {
-        lock(&self.saved_terms).get(&group).copied().unwrap_or(0)
+        self.saved_terms.lock().get(&group).copied().unwrap_or(0)
     }
 
     /// The node may have deleted its replica of a group, with its votes.
     pub fn forget_saved_term(&self, group: GroupId) {
-        lock(&self.saved_terms).remove(&group);
+        self.saved_terms.lock().remove(&group);
     }
 
     /// The first key is the master key, or none.
@@ -330,7 +326,8 @@ impl Machine {
         let (items, catalog) = (self.items.items(), self.catalog.clone());
         let (sync_ms, stall) = (self.sync_ms.clone(), self.stall.clone());
         let writing = Writing::Later(Arc::new(move |write| {
-            let stalled = lock(&stall)
+            let stalled = stall
+                .lock()
                 .as_mut()
                 .and_then(|stall| stall.random.percent(stall.percent).then_some(stall.stall_ms));
             let takes = Duration::from_millis(stalled.unwrap_or(sync_ms.load(Ordering::Relaxed)));
@@ -379,7 +376,7 @@ impl Machine {
             Err(error) => format!("{error:#}"),
         };
         tracing::info!(reason, "the process ends");
-        *lock(&self.stopped) = Some(reason);
+        *self.stopped.lock() = Some(reason);
         Ok(())
     }
 
@@ -396,8 +393,8 @@ impl Machine {
         }
         let node = server::start(settings, self.environment()).await?;
         tracing::info!(node = node.id().0, "started");
-        *lock(&self.node) = Some(node.clone());
-        self.files.misread(*lock(&self.misreads));
+        *self.node.lock() = Some(node.clone());
+        self.files.misread(*self.misreads.lock());
         Ok(node)
     }
 
@@ -421,13 +418,13 @@ impl Machine {
     async fn obey(&self, node: &Node) -> String {
         loop {
             self.asked.notified().await;
-            for Order { command, done } in std::mem::take(&mut *lock(&self.orders)) {
+            for Order { command, done } in std::mem::take(&mut *self.orders.lock()) {
                 let executing = node.clone();
                 node.spawn("order", async move {
                     let _ = done.send(executing.command(command).await.map(drop)); // nobody may wait any more
                 });
             }
-            let groups = std::mem::take(&mut *lock(&self.to_hand_over));
+            let groups = std::mem::take(&mut *self.to_hand_over.lock());
             for (group, to) in groups {
                 node.transfer_leadership(group, to).await;
             }
@@ -436,29 +433,29 @@ impl Machine {
 
     /// Has its node hand the leadership of a group to another node.
     pub fn hand_over(&self, group: GroupId, to: NodeId) {
-        lock(&self.to_hand_over).push((group, to));
+        self.to_hand_over.lock().push((group, to));
         self.asked.notify_one();
     }
 
     /// Has its node execute a command.
     pub fn order(&self, order: Order) {
-        lock(&self.orders).push(order);
+        self.orders.lock().push(order);
         self.asked.notify_one();
     }
 
     /// Makes some writes to its log take longer; `None` ends this.
     pub fn stall(&self, stall: Option<Stall>) {
-        *lock(&self.stall) = stall;
+        *self.stall.lock() = stall;
     }
 
     /// Whether some writes to its log take longer, or its item store hangs.
     pub fn is_stalled(&self) -> bool {
-        lock(&self.stall).is_some() || self.items.is_stalled()
+        self.stall.lock().is_some() || self.items.is_stalled()
     }
 
     /// Does what the thread of its item store would do in this step.
     pub fn advance_items(&self, now: Duration) {
-        let mut pause_until = lock(&self.items_pause_until);
+        let mut pause_until = self.items_pause_until.lock();
         if *pause_until <= now {
             *pause_until = now + self.items.advance();
         }
@@ -473,7 +470,7 @@ impl Machine {
 
     /// Makes its disk read badly, with this seed; `None` ends this.
     pub fn misread(&self, seed: Option<u64>) {
-        *lock(&self.misreads) = seed;
+        *self.misreads.lock() = seed;
         if self.node().is_some() {
             self.files.misread(seed);
         }
@@ -483,14 +480,14 @@ impl Machine {
     pub fn die(&self, crash: Crash) {
         for member in self.node().iter().flat_map(Node::inspect) {
             let term = member.status.saved_term.max(self.saved_term(member.group));
-            lock(&self.saved_terms).insert(member.group, term);
+            self.saved_terms.lock().insert(member.group, term);
         }
         self.files.crash(crash);
         self.life.fetch_add(1, Ordering::Relaxed);
-        *lock(&self.node) = None;
-        *lock(&self.stopped) = None;
-        lock(&self.to_hand_over).clear();
-        lock(&self.orders).clear();
+        *self.node.lock() = None;
+        *self.stopped.lock() = None;
+        self.to_hand_over.lock().clear();
+        self.orders.lock().clear();
     }
 
     /// Takes a snapshot of its disk, while its node may run.
@@ -509,7 +506,7 @@ impl Machine {
         let restored = image.catalog.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
         self.catalog.apply(removed.chain(restored).collect()).expect("memory can be written");
         self.catalog.flush().expect("memory can be flushed");
-        lock(&self.saved_terms).clear();
+        self.saved_terms.lock().clear();
     }
 
     /// The second half of a crash, when nothing runs any more: the stores lose what was only in memory.

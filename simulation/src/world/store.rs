@@ -2,15 +2,15 @@
 
 use std::{
     ops::{Range, RangeInclusive},
-    sync::Mutex,
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use watertable_objects::{self as objects, Error, Object, Objects, Store};
 
-use crate::{entropy::Random, plan::StoreFault, world::machine::lock};
+use crate::{entropy::Random, plan::StoreFault};
 
 /// The longest that a request or a response takes while nothing is wrong, ms.
 const LATENCY_MS: u64 = 10;
@@ -38,23 +38,23 @@ impl FaultyStore {
 
     /// Loses some chunks and pages.
     pub fn lose(&self, percent: u64, seed: u64) {
-        lock(&self.losses).push((percent, Random::new(seed, "loss")));
+        self.losses.lock().push((percent, Random::new(seed, "loss")));
     }
 
     /// Makes a new key the current one.
     pub fn change_key(&self, keeps_former: bool) {
-        let mut keys = lock(&self.keys);
+        let mut keys = self.keys.lock();
         let next = keys.end() + 1;
         *keys = if keeps_former { *keys.start() } else { next }..=next;
     }
 
     /// The numbers of the keys that nodes are started with. The last is the current one.
     pub fn keys(&self) -> RangeInclusive<u64> {
-        lock(&self.keys).clone()
+        self.keys.lock().clone()
     }
 
     async fn suffer_losses(&self) -> Result<(), Error> {
-        let losses = std::mem::take(&mut *lock(&self.losses));
+        let losses = std::mem::take(&mut *self.losses.lock());
         for (percent, mut random) in losses {
             for folder in self.objects.folders().await? {
                 let paths = self.objects.list_all(&folder).await?.into_iter().map(|object| object.path);
@@ -69,18 +69,18 @@ impl FaultyStore {
 
     /// Begins a fault.
     pub fn begin(&self, fault: StoreFault) {
-        lock(&self.state).1.push(fault);
+        self.state.lock().1.push(fault);
     }
 
     /// Ends a fault.
     pub fn end(&self, fault: StoreFault) {
-        lock(&self.state).1.retain(|it| *it != fault);
+        self.state.lock().1.retain(|it| *it != fault);
     }
 
     /// The way of a request, or of a response.
     async fn travel(&self) -> Result<(), Error> {
         let (delay_ms, is_lost) = {
-            let (random, faults) = &mut *lock(&self.state);
+            let (random, faults) = &mut *self.state.lock();
             let longest_ms = faults.iter().map(|it| it.delay_ms).fold(LATENCY_MS, u64::max);
             (random.between(0, longest_ms), faults.iter().any(|it| random.percent(it.lost_percent)))
         };

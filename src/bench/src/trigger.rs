@@ -1,10 +1,11 @@
 //! Measures triggers: how soon a function is called with a change.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Router, body::Bytes, extract::DefaultBodyLimit, routing::post};
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ const LINGER: Duration = Duration::from_secs(1);
 fn record_event(event: &[u8], schedule: Schedule, delivery: &Mutex<Histogram<u32>>) {
     let now = Instant::now();
     let Ok(event) = serde_json::from_slice::<Value>(event) else { return };
-    let mut delivery = delivery.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut delivery = delivery.lock();
     for each in event["Records"].as_array().into_iter().flatten() {
         if let Some(stamp) = each["dynamodb"]["NewImage"][VALUE_NAME]["S"].as_str().and_then(read_stamp) {
             schedule.record_delivery(&mut delivery, stamp, now);
@@ -69,6 +70,6 @@ pub(super) async fn latency(
         served = axum::serve(listener, router) => Err(Error::Node(format!("the function stopped: {served:?}"))),
     };
     client.delete_trigger(&trigger.trigger_id).await?;
-    let delivery = delivery.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let delivery = delivery.lock().clone();
     Ok(Measured { delivery: Some(delivery), ..measured? })
 }

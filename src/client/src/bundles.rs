@@ -12,11 +12,12 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join_all, select_all};
+use futures::future::select_all;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
@@ -26,7 +27,6 @@ use watertable_wire::rpc::wire::v1::{self, BundledOperation};
 
 use super::{
     Client,
-    error::Sent,
     method::{Intent, Method},
     pool::Node,
     retry::Failure,
@@ -86,7 +86,7 @@ impl Leader {
     fn add(&self, call: Call) -> Option<mpsc::Receiver<Call>> {
         let bundles = if self.node.is_slow() { &self.own } else { &self.shared };
         let open = if call.method.intent == Intent::Read { &bundles.reads } else { &bundles.writes };
-        let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = open.lock();
         let call = match &*open {
             Some(bundle) => bundle.try_send(call).err()?.into_inner(),
             None => call,

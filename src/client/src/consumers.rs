@@ -7,9 +7,10 @@
 //! A member pulls each batch when its program asks for the next event. An exclusive member, which loses no shard to another, is
 //! pushed its batches instead.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -394,7 +395,7 @@ impl Consumption {
                     "the exclusive member was interrupted: join again",
                 ));
             }
-            let opening = self.opening.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let opening = self.opening.get_mut();
             let opened = opening.get_or_insert_with(|| open_call(&self.reopening, &self.open)).await;
             *opening = None;
             match opened {

@@ -73,7 +73,7 @@ mod vectors;
 
 use std::collections::BTreeMap;
 use std::sync::{
-    Arc, RwLock,
+    Arc,
     atomic::{AtomicBool, AtomicU64},
 };
 
@@ -117,6 +117,7 @@ pub use watertable_wire::rpc::wire::v1::{
     StreamViewType, TableStatus, Writer,
 };
 
+use parking_lot::RwLock;
 use pool::Pool;
 use watertable_core::model::TableName;
 use watertable_wire::rpc::{Connector, TcpConnector};

@@ -6,11 +6,12 @@
 //! The cluster also names its nodes in a header. Those are a reserve: they get calls only while no other node is left.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -51,12 +52,12 @@ pub(super) struct Node {
 impl Node {
     /// Whether it has lately been slow to answer a bundle.
     pub(super) fn is_slow(&self) -> bool {
-        self.slow.lock().expect("nothing panics while holding it").is_some_and(|at| at.elapsed() < SLOW_FOR)
+        self.slow.lock().is_some_and(|at| at.elapsed() < SLOW_FOR)
     }
 
     /// Notes that it is slow to answer a bundle.
     pub(super) fn was_slow(&self) {
-        *self.slow.lock().expect("nothing panics while holding it") = Some(Instant::now());
+        *self.slow.lock() = Some(Instant::now());
     }
 
     /// A channel to the node; round robin.
@@ -154,7 +155,7 @@ impl Pool {
 
     /// The node at "host:port"; added if it is new. Errors: `Invalid` for an invalid address.
     pub(super) fn node(&self, address: &str) -> Result<Arc<Node>, Error> {
-        let mut nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let mut nodes = self.nodes.lock();
         if let Some(node) = nodes.iter().find(|node| node.address == address) {
             return Ok(node.clone());
         }
@@ -182,7 +183,7 @@ impl Pool {
     }
 
     fn reserve(&self) -> MutexGuard<'_, Vec<Arc<Node>>> {
-        self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reserve.lock()
     }
 
     /// Whether a call should ask for the cluster's nodes.
@@ -198,7 +199,7 @@ impl Pool {
     pub(super) fn discover(&self, addresses: &str) {
         let due_ms = self.now_ms() + DISCOVERY_INTERVAL.as_millis() as u64;
         self.discovery_due_ms.fetch_max(due_ms, Ordering::Relaxed);
-        let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let nodes = self.nodes.lock();
         let mut reserve = self.reserve();
         let is_new = |address: &&str| nodes.iter().all(|node| node.address != *address);
         let node_at = |address: &str| {
@@ -211,7 +212,7 @@ impl Pool {
     /// The next node, round robin, that is neither skipped nor `avoid`. If there is none, such a node of the reserve, or
     /// else any node. Until one has answered, it is the first such node.
     pub(super) fn any(&self, avoid: Option<&Arc<Node>>) -> Arc<Node> {
-        let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let nodes = self.nodes.lock();
         let has_left = self.has_left_cluster();
         let nodes = if has_left { &nodes[..self.given] } else { &nodes[..] };
         let turn = if self.binding().is_settled() { self.turn.fetch_add(1, Ordering::Relaxed) } else { 0 };
@@ -249,7 +250,7 @@ impl Pool {
     }
 
     fn binding(&self) -> MutexGuard<'_, Binding> {
-        self.binding.lock().unwrap_or_else(PoisonError::into_inner)
+        self.binding.lock()
     }
 
     /// The cluster that calls are meant for, once it is known.
@@ -269,7 +270,7 @@ impl Pool {
         }
         let admitted = self.binding().admit(&node.address, named);
         admitted.inspect_err(|_| {
-            let nodes = self.nodes.lock().expect("nothing panics while holding it");
+            let nodes = self.nodes.lock();
             let (given, learned) = nodes.split_at(self.given);
             let learned = learned.iter().filter(|node| node.silences.load(Ordering::Relaxed) == 0);
             self.binding().leave_if_gone(given.iter().chain(learned).map(|node| node.address.as_str()));
@@ -278,7 +279,7 @@ impl Pool {
 
     /// The addresses of all known nodes.
     pub(super) fn addresses(&self) -> Vec<String> {
-        let nodes = self.nodes.lock().expect("nothing panics while holding it");
+        let nodes = self.nodes.lock();
         nodes.iter().map(|node| node.address.clone()).collect()
     }
 

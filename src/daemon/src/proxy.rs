@@ -12,7 +12,7 @@ mod choice;
 use std::{
     convert::Infallible,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -34,6 +34,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -255,7 +256,7 @@ impl Proxy {
         if ready.iter().any(is_preferred) {
             ready.retain(is_preferred);
         }
-        let mut affinity = self.affinity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut affinity = self.affinity.lock();
         nodes.ready[affinity.node_for(client, &ready)?].as_ref().map(|node| node.connection.clone())
     }
 

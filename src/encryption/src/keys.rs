@@ -5,12 +5,13 @@ use std::{
     fmt,
     str::FromStr,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use watertable_core::model::{
     format,
@@ -234,10 +235,8 @@ impl Encryption {
 }
 
 fn cached<T: Clone>(cache: &Cache<T>, id: u64, make: impl FnOnce() -> T) -> T {
-    let known = cache.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned();
-    known.unwrap_or_else(|| {
-        cache.write().unwrap_or_else(PoisonError::into_inner).entry(id).or_insert_with(make).clone()
-    })
+    let known = cache.read().get(&id).cloned();
+    known.unwrap_or_else(|| cache.write().entry(id).or_insert_with(make).clone())
 }
 
 fn wrap(key: &Key, what: &str, plain: &[u8], random: &Random) -> String {

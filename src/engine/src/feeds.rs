@@ -26,7 +26,7 @@ mod triggers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 pub(crate) use crate::node::log_reader::StreamShard;
@@ -47,6 +47,7 @@ pub use triggers::failures::{
 };
 pub use triggers::redrive::{RedrivePage, RedriveResult};
 
+use parking_lot::Mutex;
 use watertable_core::{catalog::ConsumerKey, model::id::TriggerId};
 
 use crate::{
@@ -74,10 +75,6 @@ struct State {
     lags: Mutex<BTreeMap<ConsumerKey, consumers::MeasuredLag>>,
     /// How far the paused triggers are behind that are measured here.
     paused_lags: Mutex<BTreeMap<TriggerId, triggers::lags::Measured>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Feeds {

@@ -11,7 +11,7 @@ use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
-    group::{Cell, Hard, lock},
+    group::{Cell, Hard},
     queue::{Action, Operation},
     run::first_index,
     segment::Lane,
@@ -178,7 +178,7 @@ impl Writer {
     pub(crate) fn release_dead(&mut self) {
         let last = |lane: Lane| self.live.values().rfind(|live| live.segment.lane == lane);
         let kept = Lane::ALL.map(|lane| last(lane).map(|live| live.segment.sequence));
-        *lock(&self.shared.damage.lasts) =
+        *self.shared.damage.lasts.lock() =
             Lane::ALL.map(|lane| last(lane).map(|live| Arc::downgrade(&live.segment)).unwrap_or_default());
         for (last, sequence) in self.shared.counters.lasts.iter().zip(kept) {
             last.store(sequence.unwrap_or(0), Ordering::Release);

@@ -12,17 +12,17 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
     files::File,
     frame::{self, Head, align, narrow},
-    group::lock,
     handle::{Done, Log, Shared},
     keeper::spare_dir,
     repair::Patches,
@@ -282,9 +282,9 @@ impl Log {
         match copy(shared, remains) {
             Ok(compacted) => {
                 let failure = compacted.failure.clone();
-                lock(&shared.compacted).push(compacted);
+                shared.compacted.lock().push(compacted);
                 // The writer looks for copies after every batch, before it reports the batch's results.
-                self.sync(Box::new(move |synced| done(lock(&failure).take().map_or(synced, Err))));
+                self.sync(Box::new(move |synced| done(failure.lock().take().map_or(synced, Err))));
             }
             Err(error) => {
                 shared.damage.note(&error);
@@ -310,7 +310,7 @@ fn copy(shared: &Shared, remains: Remains) -> Result<Compacted, Error> {
 impl Writer {
     /// Puts the copies that wait in place of their segments. Call it between batches.
     pub(crate) fn install_compacted(&mut self) {
-        let waiting = std::mem::take(&mut *lock(&self.shared.compacted));
+        let waiting = std::mem::take(&mut *self.shared.compacted.lock());
         for compacted in waiting {
             let (files, path) = (self.shared.files.clone(), compacted.path.clone());
             if self.can_replace(&compacted) {
@@ -318,7 +318,7 @@ impl Writer {
                     self.replace(compacted);
                     continue;
                 };
-                *lock(&compacted.failure) = Some(Error::io("replace", &compacted.segment.path)(error));
+                *compacted.failure.lock() = Some(Error::io("replace", &compacted.segment.path)(error));
             }
             let _ = files.remove(&path); // or the next start does
         }

@@ -6,13 +6,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Encryption;
 
@@ -122,7 +123,7 @@ impl Workload {
     }
 
     pub(crate) fn errors(&self) -> Vec<Error> {
-        std::mem::take(&mut self.errors.lock().expect("no test panics holding it"))
+        std::mem::take(&mut self.errors.lock())
     }
 
     /// Submits one random operation and records the expected state.
@@ -252,7 +253,7 @@ impl History {
             }
             Err(error) => {
                 failed.store(true, Ordering::SeqCst);
-                errors.lock().expect("no test panics holding it").push(error);
+                errors.lock().push(error);
             }
         })
     }

@@ -13,7 +13,7 @@ use super::{
     erase::is_last,
     error::Error,
     frame::{self, FRAME_ALIGN, Kind, align},
-    group::{Hard, lock},
+    group::Hard,
     handle::{Done, Log},
 };
 
@@ -62,7 +62,7 @@ impl Log {
         let mut sequences: Vec<u64> =
             shared.counters.lasts.iter().map(|last| last.load(Ordering::Acquire)).collect();
         sequences.retain(|sequence| *sequence > 0);
-        lock(&shared.ending).extend(&sequences);
+        shared.ending.lock().extend(&sequences);
         self.sync(Box::new(move |synced| {
             // Only a full disk keeps the writer from ending a segment.
             let has_ended = !sequences.iter().any(|sequence| is_last(&shared, *sequence));

@@ -22,7 +22,6 @@ use super::{
     error::Error,
     files::File,
     frame::{self, Kind, align},
-    group::lock,
     handle::{Done, Log, Options, Shared},
     segment::{Lane, RUN_BYTES, Segment, TRAILER_BYTES, Trailer},
     writer::Writer,
@@ -93,7 +92,7 @@ impl Log {
         let shared = &self.0.shared;
         match erasure {
             Erasure::End(sequence) => {
-                lock(&shared.ending).push(sequence);
+                shared.ending.lock().push(sequence);
                 // The writer looks for segments to end after every batch.
                 self.sync(done);
             }
@@ -204,7 +203,7 @@ pub(super) fn is_zeros(bytes: &[u8]) -> bool {
 impl Writer {
     /// Ends the segments that [`Erasure::End`] has named. Call it between batches.
     pub(crate) fn end_due_segments(&mut self) -> Result<(), Error> {
-        let ending = std::mem::take(&mut *lock(&self.shared.ending));
+        let ending = std::mem::take(&mut *self.shared.ending.lock());
         for lane in Lane::ALL {
             let last = self.shared.counters.lasts[lane as usize].load(Ordering::Acquire);
             if !ending.contains(&last) {

@@ -4,9 +4,10 @@
 //! on disk: its runs are here too, because readers need them; its hard state belongs to the writer. Submitted is
 //! durable plus what waits in the queue. Lock order: group, then queue.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::model::id::{GroupId, Position};
 
 use super::{
@@ -73,7 +74,7 @@ impl Cell {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Group> {
-        lock(&self.group)
+        self.group.lock()
     }
 }
 
@@ -108,10 +109,4 @@ impl Group {
         }
         self.index.run_of(index).map(|run| run.term)
     }
-}
-
-/// Locks, ignoring poison. Assertions come before changes, so a thread that panicked on one left the data sound, and
-/// one caller's error must not affect the others.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,7 +5,7 @@ use std::{
     fmt, io,
     path::PathBuf,
     sync::{
-        Arc, Mutex, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle},
@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Encryption;
 
@@ -20,7 +21,7 @@ use super::{
     compact::Compacted,
     error::Error,
     files::{Files, FilesLock},
-    group::{Cell, GroupState, lock},
+    group::{Cell, GroupState},
     keeper::{self, Keeper},
     leftovers::Leftovers,
     pages::PAGE_BYTES,
@@ -240,18 +241,18 @@ pub(super) struct Shared {
 impl Shared {
     /// The group's cell, if the group is known.
     pub(crate) fn cell(&self, group: GroupId) -> Option<Arc<Cell>> {
-        let cells = self.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let cells = self.cells.read();
         cells.get(&group).cloned()
     }
 
     /// The cells of all groups.
     pub(crate) fn all_cells(&self) -> Vec<Arc<Cell>> {
-        self.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner).values().cloned().collect()
+        self.cells.read().values().cloned().collect()
     }
 
     /// The map of cells, locked for changes. Lock order: group, then this.
-    pub(crate) fn cells_mut(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<GroupId, Arc<Cell>>> {
-        self.cells.write().unwrap_or_else(std::sync::PoisonError::into_inner)
+    pub(crate) fn cells_mut(&self) -> parking_lot::RwLockWriteGuard<'_, BTreeMap<GroupId, Arc<Cell>>> {
+        self.cells.write()
     }
 
     pub(crate) fn full(&self) -> Error {
@@ -352,7 +353,7 @@ impl Log {
 
     /// All groups, by id.
     pub fn groups(&self) -> Vec<GroupId> {
-        let cells = self.0.shared.cells.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let cells = self.0.shared.cells.read();
         cells.keys().copied().collect()
     }
 
@@ -583,7 +584,7 @@ impl Inner {
     /// Writes one batch. False if nothing waits, or if there is a writer thread.
     fn write_batch(&self) -> bool {
         let Some(writer) = &self.inline else { return false };
-        let mut writer = lock(writer);
+        let mut writer = writer.lock();
         let Some(operations) = self.shared.queue.try_take() else { return false };
         writer.run(operations);
         self.shared.queue.finish();
@@ -599,7 +600,7 @@ impl Inner {
     fn close(&self) {
         self.shared.queue.close();
         self.pump();
-        for thread in std::mem::take(&mut *lock(&self.threads)) {
+        for thread in std::mem::take(&mut *self.threads.lock()) {
             // The last handle may be dropped by a callback, on the writer thread itself.
             if thread.thread().id() != thread::current().id() {
                 // A panic was reported when it happened.
@@ -607,7 +608,7 @@ impl Inner {
             }
         }
         // Without the lock, the files may be those of another log by now.
-        if let Some(_locked) = lock(&self.lock).take()
+        if let Some(_locked) = self.lock.lock().take()
             && let Err(error) = self.shared.witness.store(&self.shared)
         {
             tracing::debug!(%error, "could not record how far the log is synced");

@@ -11,18 +11,19 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Condvar, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     thread,
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex};
+
 use super::{
     erase::clear,
     error::Error,
     files::{File, Files},
-    group::lock,
     handle::{Options, Shared, Writing},
     pages::Pages,
     segment::{Segment, file_name, lane_dir, sequence_of},
@@ -135,7 +136,7 @@ impl Keeper {
     }
 
     pub(crate) fn spares(&self) -> usize {
-        lock(&self.jobs).spares.len()
+        self.jobs.lock().spares.len()
     }
 
     pub(crate) fn has_spare(&self) -> bool {
@@ -144,24 +145,24 @@ impl Keeper {
 
     /// Takes a file ready to become a segment of `segment_bytes`.
     pub(crate) fn take_spare(&self) -> Option<Spare> {
-        lock(&self.jobs).spares.pop()
+        self.jobs.lock().spares.pop()
     }
 
     /// When the old frames of a spare are due to be erased next.
     pub(crate) fn next_spare_due(&self) -> Option<Duration> {
-        lock(&self.jobs).spares.iter().filter_map(|spare| spare.due).min()
+        self.jobs.lock().spares.iter().filter_map(|spare| spare.due).min()
     }
 
     /// Overwrites the spares that are due with zeros.
     pub(crate) fn clear_due_spares(&self, shared: &Shared) -> Result<(), Error> {
         let now = (shared.options.clock)();
         // The writer must not take a spare while it is being overwritten.
-        let take_due = || lock(&self.jobs).spares.extract_if(.., |spare| spare.is_due(now)).next();
+        let take_due = || self.jobs.lock().spares.extract_if(.., |spare| spare.is_due(now)).next();
         while let Some(Spare { path, due }) = take_due() {
             let file = shared.files.open(&path);
             let cleared = file.and_then(|file| clear(&*file, 0..shared.options.segment_bytes));
             let cleared = cleared.map_err(Error::io("erase", &path));
-            lock(&self.jobs).spares.push(Spare { path, due: due.filter(|_| cleared.is_err()) });
+            self.jobs.lock().spares.push(Spare { path, due: due.filter(|_| cleared.is_err()) });
             cleared?;
         }
         Ok(())
@@ -174,7 +175,7 @@ impl Keeper {
 
     /// Requests a spare, if there is none.
     pub(crate) fn prepare(&self) {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         jobs.prepare = jobs.spares.is_empty();
         drop(jobs);
         self.wake.notify_one();
@@ -186,13 +187,13 @@ impl Keeper {
         if segment.filled() >= segment.capacity.min(position + FILL_AHEAD_BYTES / 2) {
             return;
         }
-        lock(&self.jobs).fill.insert(segment.sequence, (segment.clone(), target));
+        self.jobs.lock().fill.insert(segment.sequence, (segment.clone(), target));
         self.wake.notify_one();
     }
 
     /// Hands over a segment that is no longer needed. `due`: when its leftovers must be erased.
     pub(crate) fn free(&self, segment: Arc<Segment>, due: Option<Duration>) {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         jobs.fill.remove(&segment.sequence);
         jobs.free.push((segment, due));
         drop(jobs);
@@ -202,32 +203,32 @@ impl Keeper {
     /// Hands over a segment whose file has durably lost its name.
     pub(crate) fn discard(&self, shared: &Shared, segment: Arc<Segment>) {
         if let (Ok(segment), Writing::Threads) = (Arc::try_unwrap(segment), &shared.options.writing) {
-            lock(&self.jobs).removed.push((segment.file, segment.capacity));
+            self.jobs.lock().removed.push((segment.file, segment.capacity));
             self.wake.notify_one();
         }
     }
 
     pub(crate) fn stop(&self) {
-        lock(&self.jobs).stop = true;
+        self.jobs.lock().stop = true;
         self.wake.notify_one();
     }
 
     /// Blocks until there is a job; false when stopped.
     pub(crate) fn wait(&self) -> bool {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         while jobs.is_idle() && !jobs.stop {
             if !jobs.removed.is_empty() {
-                jobs = self.wake.wait_timeout(jobs, CUT_PAUSE).unwrap_or_else(PoisonError::into_inner).0;
+                self.wake.wait_for(&mut jobs, CUT_PAUSE);
                 break;
             }
-            jobs = self.wake.wait(jobs).unwrap_or_else(PoisonError::into_inner);
+            self.wake.wait(&mut jobs);
         }
         !jobs.stop
     }
 
     /// Does one job; false if there was none.
     pub(crate) fn step(&self, shared: &Shared) -> bool {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         if let Some(entry) = jobs.fill.first_entry() {
             let (segment, target) = entry.get().clone();
             if segment.filled() >= target {
@@ -237,7 +238,7 @@ impl Keeper {
             drop(jobs);
             if let Err(error) = segment.fill(&*shared.files, FILL_STEP_BYTES) {
                 tracing::warn!(%error, file = ?segment, "could not preallocate a segment");
-                lock(&self.jobs).fill.remove(&segment.sequence);
+                self.jobs.lock().fill.remove(&segment.sequence);
             }
             return true;
         }
@@ -257,7 +258,7 @@ impl Keeper {
 
     /// Frees some space of removed files, or all if the disk needs it; false if there are none.
     fn cut(&self, shared: &Shared) -> bool {
-        let mut removed = std::mem::take(&mut lock(&self.jobs).removed);
+        let mut removed = std::mem::take(&mut self.jobs.lock().removed);
         let waiting: u64 = removed.iter().map(|(_, length)| length).sum();
         let Some((file, length)) = removed.pop() else { return false };
         if has_room(shared, waiting + shared.options.segment_bytes) {
@@ -265,7 +266,7 @@ impl Keeper {
             if left > 0 && file.set_length(left).is_ok() {
                 removed.push((file, left));
             }
-            lock(&self.jobs).removed.append(&mut removed);
+            self.jobs.lock().removed.append(&mut removed);
         }
         true
     }
@@ -288,7 +289,7 @@ impl Keeper {
     fn remove(&self, shared: &Shared, segment: Segment) -> io::Result<()> {
         shared.files.remove(&segment.path)?;
         shared.files.sync_dir(&lane_dir(&shared.dir, segment.lane))?;
-        lock(&self.jobs).removed.push((segment.file, segment.capacity));
+        self.jobs.lock().removed.push((segment.file, segment.capacity));
         Ok(())
     }
 
@@ -303,7 +304,7 @@ impl Keeper {
             let _ = shared.files.remove(&spare);
             return Err(error);
         }
-        lock(&self.jobs).spares.push(Spare { path: spare, due });
+        self.jobs.lock().spares.push(Spare { path: spare, due });
         Ok(())
     }
 
@@ -315,7 +316,7 @@ impl Keeper {
         let path = self.new_path(shared);
         let made = self.fill_spare(shared, &path, bytes);
         match made {
-            Ok(true) => lock(&self.jobs).spares.push(Spare { path, due: None }),
+            Ok(true) => self.jobs.lock().spares.push(Spare { path, due: None }),
             // The next start removes the unfinished file.
             Ok(false) => {}
             Err(error) => {
@@ -331,7 +332,7 @@ impl Keeper {
         let file = shared.files.create(path)?;
         let (mut pages, mut filled) = (Pages::open(&*shared.files, &file, path), 0);
         while filled < bytes {
-            if lock(&self.jobs).stop {
+            if self.jobs.lock().stop {
                 return Ok(false);
             }
             let to = bytes.min(filled + SPARE_STEP_BYTES);

@@ -6,9 +6,9 @@
 //!
 //! None of this is stored. After a start, every segment that recovery has not read completely counts as suspect.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use super::group::lock;
+use parking_lot::Mutex;
 
 /// The leftovers that one segment may hold. Times are those of `Options::clock`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Leftovers {
     }
 
     fn note(&self, sequence: u64, due: Duration, kind: fn(&mut Deadlines) -> &mut Option<Duration>) {
-        let mut segments = lock(&self.0);
+        let mut segments = self.0.lock();
         let deadlines = segments.entry(sequence).or_default();
         deadlines.notes += 1;
         let deadline = kind(deadlines);
@@ -55,22 +55,22 @@ impl Leftovers {
     }
 
     pub(crate) fn of(&self, sequence: u64) -> Option<Deadlines> {
-        lock(&self.0).get(&sequence).copied()
+        self.0.lock().get(&sequence).copied()
     }
 
     pub(crate) fn all(&self) -> Vec<(u64, Deadlines)> {
-        lock(&self.0).iter().map(|(sequence, deadlines)| (*sequence, *deadlines)).collect()
+        self.0.lock().iter().map(|(sequence, deadlines)| (*sequence, *deadlines)).collect()
     }
 
     /// Forgets a segment whose file was freed or replaced. Returns when the leftovers in that file are due.
     pub(crate) fn forget(&self, sequence: u64) -> Option<Duration> {
-        lock(&self.0).remove(&sequence)?.earliest()
+        self.0.lock().remove(&sequence)?.earliest()
     }
 
     /// Notes that a segment's tail was cleared. `has_no_dead_entries`: the segment was searched for those, too.
     /// `seen` are its deadlines from before that work. If there is a newer note, all deadlines stay.
     pub(crate) fn note_cleared(&self, sequence: u64, seen: Deadlines, has_no_dead_entries: bool) {
-        let mut segments = lock(&self.0);
+        let mut segments = self.0.lock();
         let Some(deadlines) = segments.get_mut(&sequence).filter(|deadlines| **deadlines == seen) else {
             return;
         };

@@ -4,7 +4,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Encryption;
@@ -389,11 +390,11 @@ fn a_failed_sync_is_final() {
 fn writes_are_observed() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let noted = seen.clone();
-    let observer = Arc::new(move |batch: &WriteBatch| noted.lock().expect("no panic").push(*batch));
+    let observer = Arc::new(move |batch: &WriteBatch| noted.lock().push(*batch));
     let options = Options { observer: Some(observer), ..small() };
     let log = Log::open(Arc::new(MemoryFiles::new()), "/log", options).expect("the log opens");
     append(&log, G, 1, 0..5).expect("appended");
-    let seen = seen.lock().expect("no panic");
+    let seen = seen.lock();
     assert_eq!((seen.len(), seen[0].lane, seen[0].frames), (1, Lane::Plain, 1));
     assert_eq!(log.stats().bytes, seen[0].bytes as u64);
 }
@@ -467,7 +468,7 @@ fn write_and_trim(log: &Log, group: GroupId, count: u64) {
         let acknowledged = acknowledged.clone();
         let done = move |result: Result<(), Error>| {
             result.expect("it is durable");
-            let mut next = acknowledged.lock().expect("no panic");
+            let mut next = acknowledged.lock();
             assert_eq!(*next, index, "a group is acknowledged in order");
             *next += 1;
         };
@@ -479,7 +480,7 @@ fn write_and_trim(log: &Log, group: GroupId, count: u64) {
         }
     }
     ask(|done| log.sync(done)).expect("synced");
-    assert_eq!(*acknowledged.lock().expect("no panic"), count);
+    assert_eq!(*acknowledged.lock(), count);
 }
 
 fn follow(log: &Log, group: GroupId, count: u64) {
@@ -597,13 +598,13 @@ fn an_encrypted_log_shows_nothing_and_notices_changes() {
 fn progress_shows_what_waits_for_the_disk() {
     let waiting = Arc::new(Mutex::new(Vec::new()));
     let later = waiting.clone();
-    let writing = Writing::Later(Arc::new(move |work| later.lock().expect("nobody panics").push(work)));
+    let writing = Writing::Later(Arc::new(move |work| later.lock().push(work)));
     let options = Options { segment_bytes: 1 << 20, writing, ..Options::default() };
     let log = Log::open(Arc::new(MemoryFiles::new()), "log", options).expect("a log");
     log.save_vote(GroupId(1), Bytes::from_static(b"vote"), Box::new(drop));
     log.probe(GroupId(1), Box::new(drop));
     assert_eq!(log.progress(), Progress { submitted: 2, written: 0 });
-    let write = waiting.lock().expect("nobody panics").pop().expect("a write is due");
+    let write = waiting.lock().pop().expect("a write is due");
     write();
     assert_eq!(log.progress(), Progress { submitted: 2, written: 2 });
     assert_eq!(log.state(GroupId(1)).and_then(|state| state.vote).as_deref(), Some(&b"vote"[..]));

@@ -14,15 +14,14 @@ use std::{
     fmt, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use super::{
-    files::{File, Files, FilesLock},
-    group::lock,
-};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::files::{File, Files, FilesLock};
 
 const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
@@ -147,47 +146,47 @@ impl MemoryFiles {
 
     /// Syncs requested so far, of files and directories.
     pub fn syncs(&self) -> u64 {
-        lock(&self.disk).syncs
+        self.disk.lock().syncs
     }
 
     /// Stops the machine at the sync with this number (counted from 0 since the disk was made), before it syncs
     /// anything. Every operation then fails until `crash`.
     pub fn crash_at_sync(&self, sync: u64) {
-        lock(&self.disk).crash_at = Some(sync);
+        self.disk.lock().crash_at = Some(sync);
     }
 
     /// Makes the sync with this number fail without making anything durable.
     pub fn fail_sync(&self, sync: u64) {
-        lock(&self.disk).fail_at = Some(sync);
+        self.disk.lock().fail_at = Some(sync);
     }
 
     /// From now on one read in twenty fails, and one in twenty returns a flipped bit, decided by the seed. Ends with
     /// a crash, or when this is called with `None`.
     pub fn misread(&self, seed: Option<u64>) {
-        lock(&self.disk).misreads = seed.map(Random);
+        self.disk.lock().misreads = seed.map(Random);
     }
 
     /// Runs `look` without bad reads, for inspecting a disk from outside the experiment.
     pub fn reading_well<T>(&self, look: impl FnOnce() -> T) -> T {
-        let misreads = lock(&self.disk).misreads.take();
+        let misreads = self.disk.lock().misreads.take();
         let looked = look();
-        lock(&self.disk).misreads = misreads;
+        self.disk.lock().misreads = misreads;
         looked
     }
 
     /// Number of bad reads since the last call.
     pub fn take_misreads(&self) -> u64 {
-        std::mem::take(&mut lock(&self.disk).misread)
+        std::mem::take(&mut self.disk.lock().misread)
     }
 
     /// Whether the machine has stopped.
     pub fn has_crashed(&self) -> bool {
-        lock(&self.disk).crashed
+        self.disk.lock().crashed
     }
 
     /// Limits the bytes of all files together; `None`: no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        lock(&self.disk).capacity = bytes;
+        self.disk.lock().capacity = bytes;
     }
 
     /// Bytes of all files.
@@ -198,10 +197,10 @@ impl MemoryFiles {
     /// Calls `visit` with the path, the offset and the bytes of each stretch of written pages of every file below `dir`. The pages
     /// between the stretches are zeros. This looks from outside the experiment: it meets no fault, and counts as no read.
     pub fn visit_contents(&self, dir: &Path, mut visit: impl FnMut(&Path, u64, &[u8])) {
-        let disk = lock(&self.disk);
+        let disk = self.disk.lock();
         let mut stretch = Vec::new();
         for (path, inode) in disk.names.iter().filter(|(path, _)| path.starts_with(dir)) {
-            let inode = lock(inode);
+            let inode = inode.lock();
             for (number, page) in &inode.live.pages {
                 stretch.extend_from_slice(&page[..]);
                 if !inode.live.pages.contains_key(&(number + 1)) {
@@ -216,7 +215,7 @@ impl MemoryFiles {
     /// Crashes and restarts the machine: open files become unusable, locks are released, and `crash` decides which
     /// unsynced data survives.
     pub fn crash(&self, crash: Crash) {
-        let mut disk = lock(&self.disk);
+        let mut disk = self.disk.lock();
         let mut random = Random(match crash {
             Crash::Torn(seed) => seed,
             Crash::Nothing | Crash::Everything => 0,
@@ -232,7 +231,7 @@ impl MemoryFiles {
         }
         disk.names = disk.durable.clone();
         for inode in disk.names.values() {
-            lock(inode).crash(crash, &mut random);
+            inode.lock().crash(crash, &mut random);
         }
         disk.locks.clear();
         disk.crash_at = None;
@@ -244,8 +243,8 @@ impl MemoryFiles {
 
     /// All that was written so far.
     pub fn image(&self) -> FilesImage {
-        let disk = lock(&self.disk);
-        FilesImage(disk.names.iter().map(|(path, inode)| (path.clone(), lock(inode).live.clone())).collect())
+        let disk = self.disk.lock();
+        FilesImage(disk.names.iter().map(|(path, inode)| (path.clone(), inode.lock().live.clone())).collect())
     }
 
     /// Crashes the machine, and replaces all files by those of an image.
@@ -256,15 +255,15 @@ impl MemoryFiles {
             let (live, durable) = (contents.clone(), contents.clone());
             Arc::new(Mutex::new(Inode { live, durable, dirty: BTreeSet::new(), used: self.used.clone() }))
         };
-        let mut disk = lock(&self.disk);
+        let mut disk = self.disk.lock();
         disk.names = files.iter().map(|(path, contents)| (path.clone(), inode(contents))).collect();
         disk.durable = disk.names.clone();
     }
 
     /// Flips a bit of a file, durably, as a decaying disk does.
     pub fn flip(&self, path: &Path, offset: u64) -> io::Result<()> {
-        let disk = lock(&self.disk);
-        let mut inode = lock(disk.names.get(path).ok_or(io::ErrorKind::NotFound)?);
+        let disk = self.disk.lock();
+        let mut inode = disk.names.get(path).ok_or(io::ErrorKind::NotFound)?.lock();
         let (page, at) = (offset / PAGE_BYTES as u64, offset as usize % PAGE_BYTES);
         let inode = &mut *inode;
         for contents in [&mut inode.live, &mut inode.durable] {
@@ -276,7 +275,7 @@ impl MemoryFiles {
     }
 
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
-        let disk = lock(&self.disk);
+        let disk = self.disk.lock();
         if disk.crashed { Err(io::Error::other("the simulated machine has crashed")) } else { Ok(disk) }
     }
 
@@ -420,7 +419,7 @@ impl FilesLock for MemoryLock {}
 
 impl Drop for MemoryLock {
     fn drop(&mut self) {
-        let mut disk = lock(&self.files.disk);
+        let mut disk = self.files.disk.lock();
         // After a crash the lock may have another owner.
         if disk.life == self.life {
             disk.locks.remove(&self.path);
@@ -444,30 +443,30 @@ impl MemoryFile {
 impl File for MemoryFile {
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let mut disk = self.disk()?;
-        lock(&self.inode).live.read(offset, bytes)?;
+        self.inode.lock().live.read(offset, bytes)?;
         disk.spoil(bytes)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let disk = self.disk()?;
         let room = disk.capacity.unwrap_or(u64::MAX);
-        lock(&self.inode).write(offset, bytes, room)
+        self.inode.lock().write(offset, bytes, room)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         self.disk()?.sync()?;
-        lock(&self.inode).sync();
+        self.inode.lock().sync();
         Ok(())
     }
 
     fn length(&self) -> io::Result<u64> {
         let _disk = self.disk()?;
-        Ok(lock(&self.inode).live.length)
+        Ok(self.inode.lock().live.length)
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
         let _disk = self.disk()?;
-        let mut inode = lock(&self.inode);
+        let mut inode = self.inode.lock();
         let before = inode.live.bytes();
         if length < inode.live.length {
             let from = length / PAGE_BYTES as u64;

@@ -3,18 +3,19 @@
 use std::{
     mem,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, ThreadId},
 };
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use watertable_core::model::id::Position;
 
 use super::{
     error::Error,
-    group::{Cell, lock},
+    group::Cell,
     handle::{Done, Progress},
     segment::Lane,
 };
@@ -141,16 +142,16 @@ impl Queue {
     /// Blocks until there is room. Call it without holding any lock. Several waiting threads may enter at once, so
     /// the queue may exceed its limit by what they add.
     pub(crate) fn wait_for_room(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while state.bytes >= self.bytes_max && !self.is_writer() {
             self.work.notify_one();
-            state = self.room.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.room.wait(&mut state);
         }
     }
 
     /// Admits one operation, or returns why not. `full` makes the error for a full disk.
     pub(crate) fn enter(&self, append: bool, full: impl FnOnce() -> Error) -> Result<Entrance<'_>, Error> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         match &state.mode {
             Mode::Open => {}
             Mode::Refused if !append => {}
@@ -163,7 +164,7 @@ impl Queue {
 
     /// Wakes the writer if it is idle while something waits.
     pub(crate) fn wake(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.operations.is_empty() && mem::take(&mut state.is_idle) {
             drop(state);
             self.work.notify_one();
@@ -172,11 +173,11 @@ impl Queue {
 
     /// Bytes that wait.
     pub(crate) fn bytes(&self) -> usize {
-        lock(&self.state).bytes
+        self.state.lock().bytes
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        lock(&self.state).progress
+        self.state.lock().progress
     }
 
     /// Whether `wait_for_room` would block.
@@ -186,13 +187,13 @@ impl Queue {
 
     /// Takes all that waits, blocking until there is something; `None` when closed and empty.
     pub(crate) fn take(&self) -> Option<Vec<Operation>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while state.operations.is_empty() {
             if matches!(state.mode, Mode::Closed) {
                 return None;
             }
             state.is_idle = true;
-            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.work.wait(&mut state);
         }
         state.is_idle = false;
         Some(self.drain(state))
@@ -200,13 +201,13 @@ impl Queue {
 
     /// Takes all that waits; `None` if nothing does.
     pub(crate) fn try_take(&self) -> Option<Vec<Operation>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         (!state.operations.is_empty()).then(|| self.drain(state))
     }
 
     /// What was taken is finished.
     pub(crate) fn finish(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.progress.written = state.taken;
     }
 
@@ -223,7 +224,7 @@ impl Queue {
 
     /// The disk is full: accepts nothing until `refused` is called. Returns what waited.
     pub(crate) fn refuse(&self) -> Vec<Operation> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if matches!(state.mode, Mode::Open | Mode::Refused) {
             state.mode = Mode::Refusing;
         }
@@ -232,7 +233,7 @@ impl Queue {
 
     /// Groups are reset: accepts everything but appends.
     pub(crate) fn refused(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if matches!(state.mode, Mode::Refusing) {
             state.mode = Mode::Refused;
             self.refused.store(true, Ordering::Release);
@@ -246,7 +247,7 @@ impl Queue {
 
     /// There is space again: accepts everything.
     pub(crate) fn resume(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if matches!(state.mode, Mode::Refused) {
             state.mode = Mode::Open;
             self.refused.store(false, Ordering::Release);
@@ -255,7 +256,7 @@ impl Queue {
 
     /// Accepts nothing any more and answers with `error`. Returns what waited.
     pub(crate) fn fail(&self, error: &Error) -> Vec<Operation> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.mode = match state.mode {
             Mode::Closed => Mode::Closed,
             Mode::Open | Mode::Refusing | Mode::Refused | Mode::Failed(_) => Mode::Failed(error.clone()),
@@ -265,7 +266,7 @@ impl Queue {
 
     /// Accepts nothing any more; what waits is still written. Replaces a failure: callers then get `Closed`.
     pub(crate) fn close(&self) {
-        lock(&self.state).mode = Mode::Closed;
+        self.state.lock().mode = Mode::Closed;
         self.work.notify_all();
         self.room.notify_all();
     }

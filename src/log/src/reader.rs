@@ -2,18 +2,16 @@
 //! read; the disk is read without any lock. A segment that is freed meanwhile is not overwritten while a reader holds
 //! it.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
     frame::{self, Kind},
-    group::{Group, lock},
+    group::Group,
     handle::Shared,
     repair::Damage,
     run::{FrameAt, Frames},
@@ -46,7 +44,7 @@ impl FrameCache {
         damage: &Damage,
     ) -> Result<Arc<Vec<FrameAt>>, Error> {
         let key = (segment.sequence, segment.generation, at.offset);
-        let mut lists = lock(&self.lists);
+        let mut lists = self.lists.lock();
         if let Some(place) = lists.iter().position(|(cached, _)| *cached == key) {
             let list = lists.remove(place).expect("a place just found");
             let frames = list.1.clone();
@@ -59,7 +57,7 @@ impl FrameCache {
             corrected_frames(segment, at).ok_or(error)
         });
         let frames = Arc::new(listed?);
-        let mut lists = lock(&self.lists);
+        let mut lists = self.lists.lock();
         lists.push_back((key, frames.clone()));
         let mut total: usize = lists.iter().map(|(_, frames)| frames.len()).sum();
         while total > CACHE_FRAMES_MAX && lists.len() > 1 {

@@ -9,12 +9,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::Sealer;
 
@@ -23,7 +24,6 @@ use super::{
     erase::is_last,
     error::Error,
     frame::{self, Head, Kind, align, narrow},
-    group::lock,
     handle::{Done, Log, Shared},
     run::{FrameAt, Frames, Run},
     segment::{HEADER_BYTES, Segment, sequence_of},
@@ -143,7 +143,7 @@ impl Damage {
     pub(crate) fn note(&self, error: &Error) {
         let (Error::Corrupt { file, .. } | Error::Io { doing: "read", file, .. }) = error else { return };
         if let Some(sequence) = file.file_name().and_then(|name| sequence_of(name.to_str()?)) {
-            lock(&self.segments).entry(sequence).or_default();
+            self.segments.lock().entry(sequence).or_default();
         }
     }
 }
@@ -162,12 +162,12 @@ impl Log {
 
     /// The sequences of the segments that are damaged or suspect. Never reads the disk.
     pub fn suspect_segments(&self) -> Vec<u64> {
-        lock(&self.0.shared.damage.segments).keys().copied().collect()
+        self.0.shared.damage.segments.lock().keys().copied().collect()
     }
 
     /// Whether the last inspection of some segment has found damage. Never reads the disk.
     pub fn is_damaged(&self) -> bool {
-        lock(&self.0.shared.damage.segments).values().any(Option::is_some)
+        self.0.shared.damage.segments.lock().values().any(Option::is_some)
     }
 
     /// Whether the caller has found that no other node can supply the damaged entries, so that waiting for them is pointless.
@@ -182,7 +182,7 @@ impl Log {
 
     /// The groups of which inspections could not read some entries. Never reads the disk.
     pub fn damaged_groups(&self) -> BTreeSet<GroupId> {
-        lock(&self.0.shared.damage.segments).values().flatten().flatten().copied().collect()
+        self.0.shared.damage.segments.lock().values().flatten().flatten().copied().collect()
     }
 
     /// Reads and verifies all that the log needs of a segment. Blocks.
@@ -193,7 +193,7 @@ impl Log {
         if inspection.damage.is_some() {
             inspection = inspect(shared, sequence);
         }
-        let mut segments = lock(&shared.damage.segments);
+        let mut segments = shared.damage.segments.lock();
         if inspection.damage.is_some() {
             segments
                 .insert(sequence, Some(inspection.unreadable.iter().map(|entries| entries.group).collect()));
@@ -220,7 +220,7 @@ fn inspect(shared: &Shared, sequence: u64) -> Inspection {
         let in_segment = locked.index.runs().iter().filter(|run| run.segment.sequence == sequence);
         runs.extend(in_segment.map(|run| (cell.id, run.clone())));
     }
-    let lasts: Vec<Arc<Segment>> = lock(&shared.damage.lasts).iter().filter_map(Weak::upgrade).collect();
+    let lasts: Vec<Arc<Segment>> = shared.damage.lasts.lock().iter().filter_map(Weak::upgrade).collect();
     let mut segments = runs.iter().map(|(_, run)| &run.segment).chain(&lasts);
     let Some(segment) = segments.find(|segment| segment.sequence == sequence).cloned() else {
         return Inspection::default();

@@ -57,12 +57,13 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use watertable_core::model::id::{GroupId, Position};
 use watertable_encryption::{Encryption, Sealer};
 
@@ -70,7 +71,7 @@ use super::{
     error::Error,
     files::{File, Files},
     frame::{self, narrow, u32_at, u64_at},
-    group::{Hard, lock},
+    group::Hard,
     pages::{PAGE_BYTES, Pages},
     run::FrameAt,
 };
@@ -407,7 +408,7 @@ impl Segment {
         assert!(end <= self.capacity, "a write up to {end} ends within the capacity {}", self.capacity);
         if end > self.filled() {
             // Zeros being written now must not overwrite these bytes, and later ones must start behind them.
-            let filling = lock(&self.filling);
+            let filling = self.filling.lock();
             self.filled.fetch_max(end, Ordering::AcqRel);
             drop(filling);
         }
@@ -416,7 +417,7 @@ impl Segment {
     /// Writes and syncs zeros over at most the next `step` bytes behind `filled`.
     pub(crate) fn fill(&self, files: &dyn Files, step: u64) -> io::Result<()> {
         let mut pages = Pages::open(files, &self.file, &self.path);
-        let filling = lock(&self.filling);
+        let filling = self.filling.lock();
         let from = self.filled();
         let to = self.capacity.min((from + step).next_multiple_of(PAGE_BYTES));
         pages.zero(from, to)?;

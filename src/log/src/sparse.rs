@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use super::{
     compact::{Remains, is_left_behind, saves_enough},
-    group::lock,
     handle::{Log, Shared},
     segment::Lane,
 };
@@ -43,7 +42,7 @@ impl Log {
     /// the indexes of segments that have changed.
     pub fn sparse_segments(&self) -> Vec<u64> {
         let shared = &self.0.shared;
-        let mut survey = lock(&shared.survey);
+        let mut survey = shared.survey.lock();
         let sequence = shared.counters.sequence.load(Ordering::Relaxed);
         let is_quiet = std::mem::replace(&mut survey.sequence, sequence) == sequence;
         survey.segments = measure(shared, &survey.segments);

@@ -20,22 +20,17 @@
 //! | 4 | length of what follows |
 //! |   | the write's groups, like a checkpoint |
 
-use std::{
-    collections::BTreeMap,
-    io,
-    ops::Range,
-    path::Path,
-    sync::{Mutex, OnceLock},
-};
+use std::{collections::BTreeMap, io, ops::Range, path::Path, sync::OnceLock};
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 use watertable_core::model::id::{GroupId, Position};
 
 use super::{
     error::Error,
     files::Files,
     frame::narrow,
-    group::{Hard, lock},
+    group::Hard,
     handle::{Log, Shared},
     recover::Recovered,
     segment::{Lane, decode_checkpoint, encode_checkpoint, file_name, lane_dir},
@@ -117,21 +112,21 @@ impl Witness {
 
     /// Notes a write that was just synced.
     pub(crate) fn note(&self, lane: Lane, write: SyncedWrite) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.writes[lane as usize] = write;
         state.is_due = true;
     }
 
     /// Where the synced frames of a lane's last segment end. `None`: no write to that segment is known.
     pub(crate) fn synced_end(&self, lane: Lane, sequence: u64) -> Option<u64> {
-        let write = &lock(&self.state).writes[lane as usize];
+        let write = &self.state.lock().writes[lane as usize];
         (write.sequence == sequence).then_some(write.bytes.end)
     }
 
     /// Writes the witness, if the log was written since the last time.
     pub(crate) fn store(&self, shared: &Shared) -> io::Result<()> {
-        let _writing = lock(&self.writing);
-        let mut state = lock(&self.state);
+        let _writing = self.writing.lock();
+        let mut state = self.state.lock();
         if !std::mem::take(&mut state.is_due) {
             return Ok(());
         }
@@ -146,7 +141,7 @@ impl Witness {
 impl Log {
     /// Whether the log was written since [`store_witness`](Self::store_witness) was last called. Never reads the disk.
     pub fn is_witness_due(&self) -> bool {
-        lock(&self.0.shared.witness.state).is_due
+        self.0.shared.witness.state.lock().is_due
     }
 
     /// Records how far the log is synced. Call it a few times a second: a loss of later writes passes for a crash. Blocks.
@@ -175,24 +170,24 @@ impl Log {
 
     /// The last position that a group had before the log lost its end, while the group is not that far again.
     pub fn lost_end(&self, group: GroupId) -> Option<Position> {
-        let lost = lock(&self.0.shared.witness.state).lost.get(&group)?.last;
+        let lost = self.0.shared.witness.state.lock().lost.get(&group)?.last;
         lost.filter(|_| self.state(group).and_then(|state| state.last) < lost)
     }
 
     /// The groups that were changed by a lost write, each with the vote that it had then.
     pub fn lost_votes(&self) -> Vec<(GroupId, Option<Bytes>)> {
-        let state = lock(&self.0.shared.witness.state);
+        let state = self.0.shared.witness.state.lock();
         state.lost.iter().map(|(group, hard)| (*group, hard.vote.clone())).collect()
     }
 
     /// Forgets the lost writes of groups whose votes and entries are durable again, or that are gone. Blocks.
     pub fn forget_losses(&self, groups: &[GroupId]) -> io::Result<()> {
         let Shared { witness, files, dir, .. } = &*self.0.shared;
-        let _writing = lock(&witness.writing);
-        let mut lost = lock(&witness.state).lost.clone();
+        let _writing = witness.writing.lock();
+        let mut lost = witness.state.lock().lost.clone();
         lost.retain(|group, _| !groups.contains(group));
         store_lost(&**files, dir, &lost)?;
-        lock(&witness.state).lost = lost;
+        witness.state.lock().lost = lost;
         Ok(())
     }
 }

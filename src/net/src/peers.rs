@@ -27,12 +27,13 @@ use std::{
     collections::BTreeMap,
     pin::pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, timeout},
@@ -135,9 +136,10 @@ impl Shared {
 
     /// The nodes that were not reached since this one started.
     fn never_reached(&self) -> Vec<u64> {
-        lock(&self.peers)
+        self.peers
+            .lock()
             .values()
-            .filter(|peer| lock(&peer.state).last_heard.is_none())
+            .filter(|peer| peer.state.lock().last_heard.is_none())
             .map(|peer| peer.node.0)
             .collect()
     }
@@ -145,7 +147,7 @@ impl Shared {
     /// Adopts the address at which another node reaches a node that this one never has: both may have moved at once.
     fn on_located(&self, Member { node, address }: Member) {
         if let Some(peer) =
-            lock(&self.peers).get(&NodeId(node)).filter(|peer| lock(&peer.state).last_heard.is_none())
+            self.peers.lock().get(&NodeId(node)).filter(|peer| peer.state.lock().last_heard.is_none())
         {
             peer.move_to(&address);
         }
@@ -158,7 +160,7 @@ impl Shared {
             address: self.me.address.clone(),
             to: peer.node.0,
             format: u32::from(format::NEWEST),
-            generation: Some(*lock(&self.generation)),
+            generation: Some(*self.generation.lock()),
         }
     }
 
@@ -191,7 +193,7 @@ struct Peer {
 impl Peer {
     /// The route for the messages of the groups on a thread.
     fn route(&self, thread: usize) -> Arc<Route> {
-        let link = lock(&self.links)[thread].clone();
+        let link = self.links.lock()[thread].clone();
         link.filter(|link| link.is_open()).unwrap_or_else(|| self.stream.clone())
     }
 
@@ -239,10 +241,6 @@ impl PeerState {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Peers {
     /// No peers yet. `ping`: how often nodes ping each other.
     pub fn new(
@@ -283,7 +281,7 @@ impl Peers {
 
     /// Sets addresses at which other nodes may be, if all have moved and none knows where the others are.
     pub fn set_hints(&self, addresses: &[String]) {
-        *lock(&self.shared.hints) = addresses.to_vec();
+        *self.shared.hints.lock() = addresses.to_vec();
     }
 
     /// The addresses of those of `nodes` that this node reaches.
@@ -295,17 +293,17 @@ impl Peers {
 
     /// The generation of this node's data directory.
     pub fn generation(&self) -> Generation {
-        *lock(&self.shared.generation)
+        *self.shared.generation.lock()
     }
 
     /// Sets the generation number that this node reports. It must be durable already.
     pub fn set_generation(&self, number: u64) {
-        lock(&self.shared.generation).number = number;
+        self.shared.generation.lock().number = number;
     }
 
     /// Records the generation with which a node introduces itself. `false`: it had a newer one before its restart.
     pub fn admit_generation(&self, node: NodeId, generation: Generation) -> bool {
-        self.peer(node).map_or(true, |peer| lock(&peer.state).record_generation(generation))
+        self.peer(node).map_or(true, |peer| peer.state.lock().record_generation(generation))
     }
 
     /// Sets the address of a node in the catalog. Returns a future for a new node: it keeps the connection open and must
@@ -333,10 +331,10 @@ impl Peers {
         if node == self.shared.me.node {
             return None;
         }
-        let mut peers = lock(&self.shared.peers);
+        let mut peers = self.shared.peers.lock();
         if let Some(peer) = peers.get(&node) {
             if is_listed {
-                let listed = lock(&peer.state).listed.replace(address.to_owned());
+                let listed = peer.state.lock().listed.replace(address.to_owned());
                 if listed.is_none_or(|listed| listed == address) {
                     return None; // the node may have moved since
                 }
@@ -364,7 +362,7 @@ impl Peers {
 
     /// Closes the connections to nodes that are no longer members of the cluster.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        lock(&self.shared.peers).retain(|node, peer| {
+        self.shared.peers.lock().retain(|node, peer| {
             let keep = is_member(*node);
             if !keep {
                 peer.stop.send_replace(true);
@@ -391,7 +389,7 @@ impl Peers {
     }
 
     fn peer(&self, node: NodeId) -> Result<Arc<Peer>, Error> {
-        lock(&self.shared.peers).get(&node).cloned().ok_or(Error::Unreachable(node.0))
+        self.shared.peers.lock().get(&node).cloned().ok_or(Error::Unreachable(node.0))
     }
 
     fn route(&self, node: NodeId, group: GroupId) -> Option<Arc<Route>> {
@@ -438,7 +436,7 @@ impl Peers {
     /// call; use [`client`](Self::client).
     pub fn call(&self, node: NodeId, request: &CallRequest) -> Option<Call> {
         let peer = self.peer(node).ok()?;
-        let state = lock(&peer.state);
+        let state = peer.state.lock();
         let calls = if state.linked_calls.is_open() { &state.linked_calls } else { &state.calls };
         calls.call(request)
     }
@@ -447,7 +445,7 @@ impl Peers {
     pub fn client(&self, node: NodeId) -> Result<NodeClient, Error> {
         let peer = self.peer(node)?;
         let address = peer.address.borrow().clone();
-        let mut state = lock(&peer.state);
+        let mut state = peer.state.lock();
         let channel = match &state.channel {
             Some((known, channel)) if *known == address => channel.clone(),
             _ => {
@@ -464,13 +462,13 @@ impl Peers {
     /// reached but reaches nobody cannot lead anything.
     pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.shared.me.node
-            || (self.reaches(node) && self.peer(node).is_ok_and(|peer| lock(&peer.state).reaches_us))
+            || (self.reaches(node) && self.peer(node).is_ok_and(|peer| peer.state.lock().reaches_us))
     }
 
     /// Whether a node has responded recently.
     pub fn reaches(&self, node: NodeId) -> bool {
         let silence_max = self.shared.silence_max();
-        let heard = self.peer(node).ok().and_then(|peer| lock(&peer.state).last_heard);
+        let heard = self.peer(node).ok().and_then(|peer| peer.state.lock().last_heard);
         heard.is_some_and(|heard| heard.elapsed() < silence_max)
     }
 
@@ -490,19 +488,19 @@ impl Peers {
         if node == self.shared.me.node {
             return Some(0);
         }
-        let ahead_ms = self.peer(node).ok().and_then(|peer| lock(&peer.state).clock_ahead_ms)?;
+        let ahead_ms = self.peer(node).ok().and_then(|peer| peer.state.lock().clock_ahead_ms)?;
         let own_ms = (self.shared.clocks.wall)().wrapping_sub(self.shared.up_ms()).cast_signed();
         Some(ahead_ms.saturating_sub(own_ms))
     }
 
     /// How far the clock of that node's machine has jumped, if the node does not follow it, milliseconds.
     pub fn clock_jump_ms(&self, node: NodeId) -> i64 {
-        self.peer(node).map_or(0, |peer| lock(&peer.state).clock_jump_ms)
+        self.peer(node).map_or(0, |peer| peer.state.lock().clock_jump_ms)
     }
 
     /// Whether that node's disk is too full for more writes.
     pub fn is_full(&self, node: NodeId) -> bool {
-        self.peer(node).is_ok_and(|peer| lock(&peer.state).is_full)
+        self.peer(node).is_ok_and(|peer| peer.state.lock().is_full)
     }
 
     /// Changes whenever a connection is made, fails or is lost, a node starts or stops reaching this one, or a disk
@@ -529,7 +527,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut outbox: Outbox
             // The node may come back with an older version.
             peer.accepts_links.send_replace(false);
             // Whatever broke the stream may have broken the connection for calls, too. Its keep-alive would take seconds to notification.
-            lock(&peer.state).channel = None;
+            peer.state.lock().channel = None;
             shared.liveness.send_modify(|count| *count += 1);
             tokio::time::sleep(shared.ping / 2).await;
         }
@@ -545,11 +543,11 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>, mut outbox: Outbox
 async fn search(shared: &Shared, peer: &Peer) {
     loop {
         tokio::time::sleep(shared.ping * SEARCH_PINGS).await;
-        if lock(&peer.state).last_heard.is_some() {
+        if peer.state.lock().last_heard.is_some() {
             return;
         }
         let known = peer.address.borrow().clone();
-        let hints = lock(&shared.hints).clone();
+        let hints = shared.hints.lock().clone();
         for hint in hints.iter().filter(|hint| ![&known, &shared.me.address].contains(hint)) {
             let Ok(channel) = channel(shared.connector.clone(), hint) else { continue };
             let frames = tokio_stream::once(hello(shared, peer));
@@ -581,7 +579,7 @@ async fn run_stream(shared: &Arc<Shared>, peer: &Arc<Peer>, address: &str, outbo
     };
     tracing::info!(node = peer.node.0, address, "connected");
     {
-        let mut state = lock(&peer.state);
+        let mut state = peer.state.lock();
         (state.last_heard, state.refusal) = (Some(Instant::now()), None);
         state.connected = state.last_heard;
     }
@@ -608,7 +606,7 @@ async fn run_stream(shared: &Arc<Shared>, peer: &Arc<Peer>, address: &str, outbo
                 Ok(None) | Err(_) => return,
             },
             _ = pings.tick() => {
-                let is_silent = lock(&peer.state).last_heard.is_none_or(|heard| heard.elapsed() > shared.silence_max());
+                let is_silent = peer.state.lock().last_heard.is_none_or(|heard| heard.elapsed() > shared.silence_max());
                 let ping = Body::Ping(Ping { now_ms: shared.up_ms(), sought: shared.never_reached(), ..Ping::default() });
                 let ping = Frame { messages: vec![Message { group: 0, id: 0, body: Some(ping) }] };
                 if is_silent {
@@ -628,7 +626,7 @@ async fn run_call_stream(peer: &Peer, mut client: NodeClient) {
     let (calls, guard) = Calls::new();
     let Ok(response) = client.calls(calls.outbound()).await else { return };
     let mut inbound = response.into_inner();
-    lock(&peer.state).calls = calls;
+    peer.state.lock().calls = calls;
     while let Ok(Some(responses)) = inbound.message().await {
         guard.on_responses(responses);
     }
@@ -647,7 +645,7 @@ fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Statu
         ),
         _ => return,
     };
-    let mut state = lock(&peer.state);
+    let mut state = peer.state.lock();
     let is_known = |(logged, at): &(String, Instant)| logged == reason && at.elapsed() < REFUSAL_LOG_INTERVAL;
     if state.refusal.as_ref().is_some_and(is_known) {
         return;
@@ -659,14 +657,14 @@ fn on_refused(shared: &Shared, peer: &Peer, address: &str, status: &tonic::Statu
 
 fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {
     let heard = Instant::now();
-    lock(&peer.state).last_heard = Some(heard);
+    peer.state.lock().last_heard = Some(heard);
     for Message { id, body, .. } in frame.messages {
         match body {
             Some(Body::Ping(ping)) => {
                 // The other clock was read about half a round trip ago.
                 let up_ms = shared.up_ms();
                 let read_ms = up_ms - up_ms.saturating_sub(ping.echo_ms) / 2;
-                let mut state = lock(&peer.state);
+                let mut state = peer.state.lock();
                 state.clock_ahead_ms = Some(ping.now_ms.wrapping_sub(read_ms).cast_signed());
                 (state.clock_jump_ms, state.is_full) = (ping.jump_ms, ping.is_full);
                 state.record_generation(ping.generation.unwrap_or_default());

@@ -158,7 +158,7 @@ impl Connector for Challenger {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use tokio::io::DuplexStream;
 
@@ -169,7 +169,7 @@ mod tests {
 
     impl Connector for Once {
         fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Io>> {
-            let stream = self.0.lock().unwrap().take().unwrap();
+            let stream = self.0.lock().take().unwrap();
             Box::pin(async { Ok(Io::new(stream)) })
         }
     }

@@ -6,12 +6,13 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use openraft::{
     async_runtime::watch::WatchReceiver, metrics::RaftDataMetrics, type_config::alias::WatchReceiverOf,
 };
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::model::id::NodeId;
 
 use super::type_config::TypeConfig;
@@ -56,6 +57,6 @@ impl Backlogs {
 
     /// The followers that had a backlog when they last answered this member.
     pub(crate) fn followers(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.0.followers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.followers.lock()
     }
 }

@@ -8,10 +8,11 @@
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use watertable_core::model::id::{GroupId, NodeId};
 
@@ -35,13 +36,12 @@ struct VoteWrite {
 impl Backoff {
     /// Records a write of a vote that has just ended.
     pub(super) fn record(&self, term: u64, took: Duration) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(VoteWrite { term, took, ended: Instant::now() });
+        *self.0.lock() = Some(VoteWrite { term, took, ended: Instant::now() });
     }
 
     /// Whether the member must not stand for election yet.
     pub(super) fn is_pausing(&self, node: NodeId, group: GroupId) -> bool {
-        let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = *self.0.lock();
         last.is_some_and(|VoteWrite { term, took, ended }| {
             let chance =
                 BuildHasherDefault::<DefaultHasher>::default().hash_one((node.0, group.0, term)) % 256;

@@ -4,11 +4,9 @@
 //! starts all the same, because the repair of the log needs the replica. It then knows only the later calls, until the rest can
 //! be read.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::{
     model::id::GroupId,
     partition::{self, RecentCalls, entry},
@@ -65,7 +63,7 @@ impl SharedCalls {
 
     /// Locks the calls. Hold the lock only briefly: applying entries needs it.
     pub fn lock(&self) -> MutexGuard<'_, RecentCalls> {
-        self.0.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.calls.lock()
     }
 
     /// Whether damage of the log hides recent calls. If so, a write whose call is not found may still be a retry.
@@ -95,7 +93,7 @@ impl SharedCalls {
     }
 
     fn unread(&self) -> MutexGuard<'_, Option<Unread>> {
-        self.0.unread.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.unread.lock()
     }
 }
 

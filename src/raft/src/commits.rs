@@ -10,10 +10,9 @@
 //!
 //! openraft tracks the positions in responses, so it needs no response to a skipped request.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
 
 use super::{Group, lazy, type_config::TypeConfig};
@@ -50,7 +49,7 @@ pub enum Missed {
 
 impl ReadTracker {
     fn lock(&self) -> MutexGuard<'_, ReadState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records an append of entries up to `last`. Returns whether its response reports the follower as unread.

@@ -3,11 +3,9 @@
 //! Such a member votes and acknowledges as usual, because neither needs a read. But as a leader it would fail clients. So it says
 //! in its answers that it is damaged, and leadership is handed only to others.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::model::id::NodeId;
 
 /// The damaged members: this one, and the followers that said so when they last answered it. Cheap to clone.
@@ -21,6 +19,6 @@ impl DamagedMembers {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -8,13 +8,11 @@
 //! Raft sees only a slow network. Source: "thrifty" operation in Moraru et al., "There Is More Consensus in Egalitarian
 //! Parliaments".
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
 use watertable_core::model::id::NodeId;
 
@@ -52,7 +50,7 @@ struct Standings {
 
 impl Ranking {
     fn standings(&self) -> MutexGuard<'_, Standings> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that a voter has acknowledged the entries up to `index`.

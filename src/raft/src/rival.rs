@@ -4,12 +4,10 @@
 //! waits for another election timeout. So one of them gives way, by ignoring what it was granted: the one with the shorter log,
 //! or else with the lower id. To openraft that is a lost message, which is always safe.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use watertable_core::model::id::Position;
 
@@ -41,12 +39,12 @@ pub(super) struct Rival(Arc<Mutex<Option<(Candidate, Instant)>>>);
 impl Rival {
     /// Records a pre-vote that has just arrived.
     pub(super) fn record(&self, candidate: Candidate) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((candidate, Instant::now()));
+        *self.0.lock() = Some((candidate, Instant::now()));
     }
 
     /// Whether this member, whose own pre-vote was `sent` and has now been granted, must give way.
     pub(super) fn outranks(&self, own: Candidate, sent: Instant) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|(rival, arrived)| {
+        self.0.lock().is_some_and(|(rival, arrived)| {
             sent < arrived + CROSSING_TIME
                 && rival.term == own.term
                 && (rival.last, rival.node) > (own.last, own.node)

@@ -16,13 +16,11 @@
 //! None of this concerns safety: a member may always refuse a vote, or miss a tick.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 use watertable_core::model::id::{NodeId, Position};
 
@@ -63,7 +61,7 @@ impl Sleep {
     }
 
     fn lock(&self) -> MutexGuard<'_, SleepState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,13 +1,11 @@
 //! Limits the rate at which a node copies partitions for moves, so that clients keep their share of disks and network.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Timers are not finer than this. Shorter waits add up until they are worth one.
@@ -33,7 +31,7 @@ impl Throttle {
         self.total_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let now = Instant::now();
         let turn = {
-            let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut free_at = self.free_at.lock();
             let turn = now.max(*free_at);
             *free_at = turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
             turn

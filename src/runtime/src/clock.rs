@@ -3,11 +3,13 @@
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use super::{
     environment::{Environment, Milliseconds},
@@ -117,7 +119,7 @@ impl Clock {
 
     fn look(&self, others: &[Other]) {
         let (clock_ms, monotonic_ms) = ((self.machine)(), (self.monotonic)());
-        let mut time = self.shared.time.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut time = self.shared.time.lock();
         let before = time.jump();
         let followed = time.look(clock_ms, monotonic_ms, others);
         if (self.is_synchronised)() {

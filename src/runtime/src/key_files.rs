@@ -6,9 +6,9 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use watertable_encryption::{Needed, Wrapped};
 use watertable_log::Files;
@@ -130,7 +130,7 @@ impl KeyFiles {
         work: impl FnOnce(&dyn Files, &mut Stored) -> io::Result<T>,
     ) -> io::Result<T> {
         let files = &*self.environment.files;
-        let mut last_known = self.last_known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_known = self.last_known.lock();
         let _lock = files.lock(&self.data.join(LOCK))?;
         let spare = read_spare(files, &self.data).unwrap_or_else(|| last_known.clone());
         *last_known = choose(spare, files, &self.data)?;

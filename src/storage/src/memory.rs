@@ -2,10 +2,11 @@
 //! flushed, as after a loss of power.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::partition::Visit;
 
 use super::{
@@ -95,7 +96,7 @@ impl Contents {
 
 impl Memory {
     fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().expect("nothing panics while the contents are locked")
+        self.0.lock()
     }
 
     pub(crate) fn flush_after(&self, writes: u64) {

@@ -16,7 +16,7 @@ use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +26,7 @@ use ::redb::{
     Table, TableDefinition, WriteTransaction,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use watertable_core::{
     model::id::TableId,
     partition::{Visit, table_and_hash},
@@ -265,7 +266,7 @@ impl Redb {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     /// After a failed read, redb refuses everything. This opens the file again, so that the other pages can be read.
@@ -322,12 +323,12 @@ impl Redb {
     }
 
     fn current_view(&self) -> RedbView {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     fn publish(&self, database: &Arc<Database>) -> Result<(), ::redb::Error> {
         let current = RedbView::new(database, &self.settings)?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = current;
+        *self.current.write() = current;
         Ok(())
     }
 
@@ -386,7 +387,7 @@ impl Redb {
 
     /// Moves pages to the start of the file, and cuts it. redb does that only while nothing reads.
     fn compact(&self, writer: &mut Writer, garbage_bytes: u64) -> Result<Reclaimed, Error> {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         let is_unread = |current: &RedbView| {
             current.moment.as_ref().is_none_or(|moment| Arc::strong_count(moment) == 1)
                 && Arc::strong_count(&writer.database) <= 2

@@ -1,8 +1,7 @@
 //! The encrypted store on a disk that loses power, or rots.
 
-use std::sync::Mutex;
-
 use ::redb::BackendError;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::*;
@@ -24,26 +23,26 @@ struct Contents {
 
 impl StorageBackend for Disk {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.0.lock().unwrap().written.len() as u64)
+        Ok(self.0.lock().written.len() as u64)
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        self.0.lock().unwrap().written.resize(length as usize, 0);
+        self.0.lock().written.resize(length as usize, 0);
         Ok(())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        out.copy_from_slice(&self.0.lock().unwrap().written[offset as usize..][..out.len()]);
+        out.copy_from_slice(&self.0.lock().written[offset as usize..][..out.len()]);
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.0.lock().unwrap().written[offset as usize..][..data.len()].copy_from_slice(data);
+        self.0.lock().written[offset as usize..][..data.len()].copy_from_slice(data);
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        let Contents { written, synced, crashed } = &mut *self.0.lock().unwrap();
+        let Contents { written, synced, crashed } = &mut *self.0.lock();
         synced.resize(written.len(), 0);
         for half in [0, 1] {
             let seed = crashed.len() as u64 / 2;
@@ -82,7 +81,7 @@ impl Disk {
     }
 
     fn crashed(&self) -> Vec<Self> {
-        std::mem::take(&mut self.0.lock().unwrap().crashed).into_iter().map(Self::with).collect()
+        std::mem::take(&mut self.0.lock().crashed).into_iter().map(Self::with).collect()
     }
 }
 
@@ -169,7 +168,7 @@ fn pages_keep_their_seals_when_their_extents_leave_memory_or_the_file() {
 fn a_changed_bit_is_noticed_or_harmless() {
     let disk = Disk::default();
     write(&disk.open().unwrap(), 1);
-    let sound = disk.0.lock().unwrap().written.clone();
+    let sound = disk.0.lock().written.clone();
     let mut noticed = 0;
     for at in (700..sound.len()).step_by(4096).filter(|at| sound[*at] != 0) {
         let mut rotten = sound.clone();

@@ -10,13 +10,14 @@ use std::{
     collections::BTreeSet,
     ops::RangeBounds,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use watertable_core::partition::Visit;
 
 use super::{
@@ -83,7 +84,7 @@ struct Noted {
 
 impl Gate {
     fn noted(&self) -> MutexGuard<'_, Option<Noted>> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noted.lock()
     }
 
     fn note(&self, writes: &Writes) {
@@ -123,24 +124,24 @@ impl Replaceable {
 
     /// Locks the stitching, unless there is none.
     fn stitching(&self) -> Option<MutexGuard<'_, Option<Stitching>>> {
-        let lock = || self.stitching.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.stitching.lock();
         self.is_stitched.load(Ordering::Acquire).then(lock)
     }
 
     fn set_stitching(&self, stitching: Option<Stitching>) {
-        let mut slot = self.stitching.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.stitching.lock();
         self.is_stitched.store(stitching.is_some(), Ordering::Release);
         *slot = stitching;
     }
 
     /// The engine in use. Changes must go through the other methods.
     pub(crate) fn current(&self) -> Arc<dyn Disk> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     fn enter(&self) -> RwLockReadGuard<'_, Gate> {
-        let wait = || self.gate.read().unwrap_or_else(PoisonError::into_inner);
-        self.gate.try_read().unwrap_or_else(|_| aside(wait))
+        let wait = || self.gate.read();
+        self.gate.try_read().unwrap_or_else(|| aside(wait))
     }
 
     /// See [`Disk::write`].
@@ -227,7 +228,7 @@ impl Replaceable {
     /// the gate would hold up all commits behind a long flush.
     pub(crate) fn pause(&self) -> Option<Paused<'_>> {
         for _ in 0..PAUSE_TRIES {
-            if let Ok(gate) = self.gate.try_write() {
+            if let Some(gate) = self.gate.try_write() {
                 return Some(Paused { engines: self, gate });
             }
             std::thread::sleep(PAUSE_RETRY);
@@ -237,7 +238,7 @@ impl Replaceable {
 
     /// The same, but waits for as long as it takes.
     pub(crate) fn pause_at_last(&self) -> Paused<'_> {
-        Paused { engines: self, gate: self.gate.write().unwrap_or_else(PoisonError::into_inner) }
+        Paused { engines: self, gate: self.gate.write() }
     }
 }
 
@@ -293,7 +294,7 @@ impl Paused<'_> {
     pub(crate) fn replace(&mut self) -> Arc<dyn Disk> {
         let successor = self.gate.successor.take().expect("only a successor replaces the engine");
         self.engines.set_stitching(None);
-        let mut current = self.engines.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.engines.current.write();
         let replaced = std::mem::replace(&mut *current, successor.disk);
         self.engines.has_successor.store(false, Ordering::Release);
         replaced

@@ -9,11 +9,12 @@
 mod driver;
 
 use std::cell::Cell;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use watertable_core::partition::Visit;
 
 pub(super) use self::driver::Driver;
@@ -204,8 +205,7 @@ impl<T: Tables> Disk for Rounds<T> {
         }
         let wait = |progress: &mut Progress| progress.begun == begun && progress.failed.is_none();
         aside(|| {
-            let waited = self.shared.changed.wait_timeout_while(progress, delay, wait);
-            let mut progress = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.shared.changed.wait_while_for(&mut progress, wait, delay);
             if waiting < 2 * COLLECTED_BYTES { Ok(()) } else { progress.outcome() }
         })
     }
@@ -287,8 +287,7 @@ impl<T: Tables> Disk for Rounds<T> {
             driver.advance();
             progress = self.shared.progress();
         }
-        let mut progress =
-            self.shared.changed.wait_while(progress, wait).unwrap_or_else(PoisonError::into_inner);
+        self.shared.changed.wait_while(&mut progress, wait);
         if progress.ended >= needed {
             return Ok(());
         }
@@ -362,15 +361,15 @@ impl<T: Tables> Shared<T> {
     }
 
     fn recent(&self) -> RwLockReadGuard<'_, Recent> {
-        self.recent.read().unwrap_or_else(PoisonError::into_inner)
+        self.recent.read()
     }
 
     fn recent_mut(&self) -> RwLockWriteGuard<'_, Recent> {
-        self.recent.write().unwrap_or_else(PoisonError::into_inner)
+        self.recent.write()
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     fn run(&self) {
@@ -390,8 +389,8 @@ impl<T: Tables> Shared<T> {
     fn merge_until_asked(&self) -> bool {
         let is_asked = |progress: &Progress| progress.asked > progress.begun || progress.stopping;
         loop {
-            let waited = self.changed.wait_while(self.progress(), |it| !is_asked(it) && !it.merging);
-            let mut progress = waited.unwrap_or_else(PoisonError::into_inner);
+            let mut progress = self.progress();
+            self.changed.wait_while(&mut progress, |progress| !is_asked(progress) && !progress.merging);
             if is_asked(&progress) {
                 return progress.stopping;
             }

@@ -16,7 +16,7 @@ impl Tables for Held {
 
     fn store(&self, _: &Runs, _: &dyn Fn() -> Urgency) -> Result<(), Error> {
         let _ = self.begun.try_send(());
-        let _ = self.released.lock().unwrap().recv();
+        let _ = self.released.lock().recv();
         let full = Error::Io { doing: "write", source: std::io::ErrorKind::StorageFull.into() };
         if self.is_full { Err(full) } else { Ok(()) }
     }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::partition::Visit;
 
 use super::{
@@ -61,10 +62,6 @@ impl OpenEngine {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("a panic ends a simulation")
-}
-
 impl SimulatedItems {
     /// An empty store. It begins a round by itself once so many bytes have collected; `None`: as many as in a real store.
     pub fn new(round_bytes: Option<usize>) -> Self {
@@ -76,12 +73,12 @@ impl SimulatedItems {
     }
 
     fn engine(&self) -> MutexGuard<'_, OpenEngine> {
-        lock(&self.engines.current)
+        self.engines.current.lock()
     }
 
     /// The store as it was last opened.
     pub fn items(&self) -> Arc<dyn Items> {
-        lock(&self.store).clone()
+        self.store.lock().clone()
     }
 
     /// Does the next step of the store's thread. Returns the pause that the thread makes after it.
@@ -102,12 +99,12 @@ impl SimulatedItems {
 
     /// Begins a fault, or ends it with `None`.
     pub fn set_fault(&self, fault: Option<ItemsFault>) {
-        *lock(&self.engine().tables.fault) = fault;
+        *self.engine().tables.fault.lock() = fault;
     }
 
     /// Whether a flush would hang now. The store cannot wait, so the simulator must put such a flush off.
     pub fn is_stalled(&self) -> bool {
-        *lock(&self.engine().tables.fault) == Some(ItemsFault::Stalled)
+        *self.engine().tables.fault.lock() == Some(ItemsFault::Stalled)
     }
 
     /// The keys of the items that have reached the disk, in order.
@@ -153,11 +150,11 @@ impl SimulatedItems {
     /// Forgets all commits that no round has stored, and opens the store again.
     pub fn crash(&self) {
         let tables = self.engine().tables.clone();
-        lock(&tables.fault).take_if(|fault| *fault == ItemsFault::Failing);
+        tables.fault.lock().take_if(|fault| *fault == ItemsFault::Failing);
         let (engine, disk) = OpenEngine::on(tables, self.engines.round_bytes);
         *self.engine() = engine;
-        *lock(&self.engines.successor) = None;
-        *lock(&self.store) = self.engines.open_store(disk);
+        *self.engines.successor.lock() = None;
+        *self.store.lock() = self.engines.open_store(disk);
     }
 }
 
@@ -172,20 +169,20 @@ impl Engines {
 
 impl Successors for Engines {
     fn create(&self) -> Result<Box<dyn Disk>, Error> {
-        let fault = lock(&self.current).tables.fault.clone();
+        let fault = self.current.lock().tables.fault.clone();
         let (engine, disk) =
             OpenEngine::on(SimulatedTables { disk: Arc::default(), fault }, self.round_bytes);
-        *lock(&self.successor) = Some(engine);
+        *self.successor.lock() = Some(engine);
         Ok(disk)
     }
 
     fn discard(&self) -> Result<(), Error> {
-        *lock(&self.successor) = None;
+        *self.successor.lock() = None;
         Ok(())
     }
 
     fn adopt(&self) -> Result<(), Error> {
-        *lock(&self.current) = lock(&self.successor).take().expect("a successor was created");
+        *self.current.lock() = self.successor.lock().take().expect("a successor was created");
         Ok(())
     }
 
@@ -249,7 +246,7 @@ fn bad_sector() -> Error {
 
 impl SimulatedTables {
     fn disk(&self) -> MutexGuard<'_, SimulatedDisk> {
-        lock(&self.disk)
+        self.disk.lock()
     }
 }
 
@@ -258,7 +255,7 @@ impl Tables for SimulatedTables {
 
     fn store(&self, round: &Runs, _urgency: &dyn Fn() -> Urgency) -> Result<(), Error> {
         let failed = |source: io::Error| Err(Error::Io { doing: "write a table", source });
-        match *lock(&self.fault) {
+        match *self.fault.lock() {
             Some(ItemsFault::Full) => return failed(io::ErrorKind::StorageFull.into()),
             Some(ItemsFault::Failing) => return failed(io::Error::other("the simulated disk fails")),
             Some(ItemsFault::Stalled) | None => {}

@@ -7,10 +7,11 @@ pub(super) mod undo;
 use std::fs::{File, TryLockError};
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use watertable_core::partition::Visit;
 
 use super::{
@@ -151,15 +152,15 @@ impl Open {
     }
 
     fn blobs(&self) -> MutexGuard<'_, Blobs> {
-        self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.blobs.lock()
     }
 
     fn reading(&self) -> RwLockReadGuard<'_, Undos> {
-        self.undos.read().expect("nothing panics while the undo notes are locked")
+        self.undos.read()
     }
 
     fn writing(&self) -> RwLockWriteGuard<'_, Undos> {
-        self.undos.write().expect("nothing panics while the undo notes are locked")
+        self.undos.write()
     }
 }
 

@@ -19,10 +19,11 @@ mod verification;
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use watertable_core::{
     model::id::GroupId,
     partition::{Batch, Span, View, Visit, is_vector_key},
@@ -167,12 +168,12 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        self.stuck.lock().unwrap_or_else(PoisonError::into_inner).clone_from(unreadable);
+        self.stuck.lock().clone_from(unreadable);
         Ok(())
     }
 
     fn replaced(&self) -> MutexGuard<'_, Vec<Arc<dyn Disk>>> {
-        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replaced.lock()
     }
 
     /// Makes all later flushes fail, and asks the node to stop.
@@ -182,11 +183,11 @@ impl Store {
     }
 
     fn shown(&self) -> RwLockReadGuard<'_, Hidden> {
-        self.hidden.read().expect("nothing panics while the hidden ranges are locked")
+        self.hidden.read()
     }
 
     fn hide(&self) -> RwLockWriteGuard<'_, Hidden> {
-        self.hidden.write().expect("nothing panics while the hidden ranges are locked")
+        self.hidden.write()
     }
 
     /// The engine and the hidden ranges as of one moment.

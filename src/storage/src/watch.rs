@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Error;
 
@@ -100,7 +101,7 @@ impl Watch {
     }
 
     pub(super) fn failed_keys(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
-        self.state.failed_keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.failed_keys.lock()
     }
 }
 

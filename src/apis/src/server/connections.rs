@@ -25,7 +25,7 @@ use std::{
     panic::AssertUnwindSafe,
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll},
@@ -46,6 +46,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     sync::{Notify, Semaphore},
@@ -101,10 +102,6 @@ const STREAMS_MAX: u32 = 65_536;
 /// A connection ends if so many of its requests are given up before they are looked at. Its other requests are then unknown,
 /// so a client that times out under load should not reach that.
 const RESET_STREAMS_MAX: usize = 4096;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The handlers of the port.
 pub(super) struct Port {
@@ -457,7 +454,7 @@ struct Open {
 impl Guests {
     /// Adds a new connection, and closes others if there are too many.
     fn enter(&self, now: Instant) -> Arc<Guest> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let is_full = open.guests.len() >= self.max && !open.evict(self.max, now);
         let id = open.next;
         open.next += 1;
@@ -479,26 +476,26 @@ impl Guests {
 
     /// The number of connections, without those that are being closed.
     fn count(&self) -> usize {
-        lock(&self.open).guests.len()
+        self.open.lock().guests.len()
     }
 
     /// Closes some connections that wait for no response.
     fn evict(&self) {
-        lock(&self.open).evict(self.max, Instant::now());
+        self.open.lock().evict(self.max, Instant::now());
     }
 
     /// Whether the connection is open, and was not evicted.
     fn contains(&self, guest: &Guest) -> bool {
-        lock(&self.open).guests.contains_key(&guest.id)
+        self.open.lock().guests.contains_key(&guest.id)
     }
 
     fn has_clients(&self) -> bool {
-        lock(&self.open).guests.values().any(|guest| guest.is_client())
+        self.open.lock().guests.values().any(|guest| guest.is_client())
     }
 
     /// Asks all clients to connect again.
     fn send_clients_away(&self) {
-        for guest in lock(&self.open).guests.values().filter(|guest| guest.is_client()) {
+        for guest in self.open.lock().guests.values().filter(|guest| guest.is_client()) {
             let is_new = !guest.is_sent_away.swap(true, Ordering::Relaxed);
             // Closing an idle HTTP/1.1 connection could hit a request on its way, whose outcome would then be unknown.
             if is_new && guest.is_multiplexed.load(Ordering::Relaxed) {
@@ -508,7 +505,7 @@ impl Guests {
     }
 
     fn leave(&self, guest: &Guest) {
-        lock(&self.open).guests.remove(&guest.id);
+        self.open.lock().guests.remove(&guest.id);
     }
 }
 
@@ -575,7 +572,7 @@ enum Claim {
 impl Guest {
     /// `None`: it must stay, as it is another node or waits for a response.
     fn claim(&self, now: Instant) -> Option<Claim> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let is_arriving = state.arriving.is_some_and(|begun| now.duration_since(begun) < FRESH);
         let since = state.arriving.unwrap_or(state.since);
         match self.is_served.load(Ordering::Relaxed) {
@@ -597,15 +594,15 @@ impl Guest {
 
     /// Whether it is a client's, and has no request that waits for its response.
     fn is_idle(&self) -> bool {
-        !self.is_node.load(Ordering::Relaxed) && lock(&self.state).waiting == 0
+        !self.is_node.load(Ordering::Relaxed) && self.state.lock().waiting == 0
     }
 
     fn awaits_several_responses(&self) -> bool {
-        self.is_multiplexed.load(Ordering::Relaxed) && lock(&self.state).waiting > 1
+        self.is_multiplexed.load(Ordering::Relaxed) && self.state.lock().waiting > 1
     }
 
     fn has_request(&self) -> bool {
-        lock(&self.state).has_request
+        self.state.lock().has_request
     }
 
     /// Returns if no request arrives in time; otherwise never.
@@ -627,7 +624,7 @@ impl Guest {
 
     /// Begins a request.
     fn begin(self: &Arc<Self>, is_node: bool) -> Arc<Busy> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.has_request = true;
         state.arriving = Some(Instant::now());
         self.is_node.fetch_or(is_node, Ordering::Relaxed);
@@ -646,7 +643,7 @@ impl Busy {
     /// Counts the request as waiting for its response from now on.
     fn wait(&self) {
         if !self.waits.swap(true, Ordering::Relaxed) {
-            let mut state = lock(&self.guest.state);
+            let mut state = self.guest.state.lock();
             state.waiting += 1;
             state.arriving = None;
         }
@@ -655,7 +652,7 @@ impl Busy {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        let mut state = lock(&self.guest.state);
+        let mut state = self.guest.state.lock();
         match *self.waits.get_mut() {
             true => state.waiting -= 1,
             false => state.arriving = None,

@@ -10,7 +10,7 @@ fn guests(max: usize) -> Guests {
 
 /// The ids of the connections that were not closed.
 fn ids(guests: &Guests) -> Vec<u64> {
-    lock(&guests.open).guests.keys().copied().collect()
+    guests.open.lock().guests.keys().copied().collect()
 }
 
 /// A request that has come whole.

@@ -5,12 +5,10 @@
 //!
 //! Many are refused before their body is read, so a call is recognized by its head alone.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use axum::http::{HeaderValue, Response, StatusCode, header, request::Parts};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::{Code, Status};
 use watertable_core::model::id::CallId;
 
@@ -67,7 +65,7 @@ struct State {
 
 impl RefusedBatches {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether all attempts before this one are known to have done nothing. From now on, that is no longer known of the call.

@@ -1,6 +1,6 @@
 //! Uploads the applied entries of a log, and finds the time that they cover.
 
-use std::{fmt::Display, sync::PoisonError, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
@@ -10,7 +10,7 @@ use watertable_core::{
         ShardPosition,
         archive::{ArchiveCommand, Archived, ProgressUpdate, Size},
     },
-    model::{format, id::GroupId},
+    model::id::GroupId,
     partition::{
         Control,
         entry::{self, Entry},
@@ -91,8 +91,8 @@ async fn empty_log(Upload { node, replica, start, .. }: &Upload<'_>) -> Archived
 
 /// Logs the stored checkpoints again, once for each history. A reader of an idle partition logs no new checkpoint. Without this,
 /// a restore would not know how far that reader had come before the history began, or before chunks had checkpoints.
-async fn repeat_checkpoints(Upload { node, replica, start, repeated, .. }: &Upload<'_>) {
-    let repeated = || repeated.lock().unwrap_or_else(PoisonError::into_inner);
+async fn repeat_checkpoints(Upload { replica, start, repeated, .. }: &Upload<'_>) {
+    let repeated = || repeated.lock();
     let log = (start.id, replica.group.id());
     if repeated().contains(&log) || replica.state.borrow().is_split() {
         return;

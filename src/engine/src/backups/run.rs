@@ -1,10 +1,8 @@
 //! What a job uses while it runs, and which failures end it.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use watertable_archive::{Items, Snapshot};
 use watertable_core::{
@@ -70,11 +68,11 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn progress(&self) -> JobProgress {
-        *self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.progress.lock()
     }
 
     pub(super) fn advance(&self, change: impl FnOnce(&mut JobProgress)) {
-        change(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.progress.lock());
     }
 
     /// A number that is the same in every attempt of this job, and that clients cannot guess.

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, sleep_until},
@@ -165,7 +166,7 @@ impl<'a> Uploader<'a> {
         let (store, round) = (self.node.marked_store(), self.node.now_ms() / interval.as_millis() as u64);
         self.rounds.retain(|_, uploaded| *uploaded == round);
         let is_archived = |log: &(HistoryId, GroupId)| catalog.archive.histories.contains_key(&log.0);
-        self.repeated.lock().unwrap_or_else(PoisonError::into_inner).retain(is_archived);
+        self.repeated.lock().retain(is_archived);
         let (mut count, mut is_urgent) = (0, false);
         for (id, history) in catalog.archive.open_histories() {
             let is_new =

@@ -38,7 +38,7 @@ use self::{
     replacement::Succession,
 };
 use super::{
-    Error, Feeds, Lag, check_interval, is_at_risk, lock,
+    Error, Feeds, Lag, check_interval, is_at_risk,
     progress::{checkpoint_holder, consumer_reader, decode_position},
     triggers::{Placement, check_filter, find_streams},
 };
@@ -113,14 +113,14 @@ struct Registration {
 
 impl Registration {
     fn new(feeds: &Feeds, member: u64) -> Self {
-        lock(&feeds.state.members).insert(member);
+        feeds.state.members.lock().insert(member);
         Self { feeds: feeds.clone(), member }
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.feeds.state.members).remove(&self.member);
+        self.feeds.state.members.lock().remove(&self.member);
     }
 }
 
@@ -413,7 +413,7 @@ impl Feeds {
     /// How far each consumer is behind in the shards led here: Prometheus labels and milliseconds.
     pub(super) fn consumer_lags(&self) -> Vec<(String, u64)> {
         self.labelled_consumers(
-            lock(&self.state.lags).iter().map(|(key, measured)| (key, measured.oldest_ms)),
+            self.state.lags.lock().iter().map(|(key, measured)| (key, measured.oldest_ms)),
         )
     }
 
@@ -423,7 +423,7 @@ impl Feeds {
         let catalog = self.node.catalog();
         let consumers = catalog.consumers.iter().filter(|_| self.node.leads_catalog());
         let noted = consumers.map(|(key, consumer)| (key, u64::from(consumer.lost_ms.is_some())));
-        let lags = lock(&self.state.lags);
+        let lags = self.state.lags.lock();
         let measured = lags.iter().filter(|(_, measured)| measured.has_gap).map(|(key, _)| (key, 1));
         self.labelled_consumers(noted.chain(measured))
     }
@@ -487,7 +487,7 @@ fn lost_members(
     catalog: &Catalog,
     silent: &mut BTreeMap<NodeId, Instant>,
 ) -> Vec<(ConsumerKey, u64)> {
-    let local = lock(&feeds.state.members).clone();
+    let local = feeds.state.members.lock().clone();
     let leads = feeds.node.leads_catalog();
     let nodes: BTreeSet<NodeId> =
         catalog.consumers.values().flat_map(|it| it.members.values().map(|member| member.node)).collect();
@@ -538,13 +538,13 @@ async fn measure_lags(feeds: &Feeds, catalog: &Catalog) {
     let mut ages: BTreeMap<ConsumerKey, u64> = BTreeMap::new();
     let mut with_gaps = BTreeSet::new();
     while let Some((key, table, lag)) = measured.next().await {
-        let last_ms = || lock(&feeds.state.lags).get(key).map_or(0, |last| last.oldest_ms);
+        let last_ms = || feeds.state.lags.lock().get(key).map_or(0, |last| last.oldest_ms);
         let age_ms = lag.age_ms.unwrap_or_else(last_ms).max(if lag.has_gap { table.retention_ms } else { 0 });
         let oldest = ages.entry(key.clone()).or_default();
         *oldest = age_ms.max(*oldest);
         with_gaps.extend(lag.has_gap.then_some(key));
     }
-    let mut lags = lock(&feeds.state.lags);
+    let mut lags = feeds.state.lags.lock();
     lags.retain(|key, _| ages.contains_key(key));
     for (key, oldest_ms) in ages {
         let (table, name) = &key;

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use futures::{
     future::{BoxFuture, join_all},
     stream::FuturesUnordered,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{sync::Notify, time::timeout};
 use watertable_core::{
@@ -26,7 +27,7 @@ use watertable_core::{
     partition::{Checkpoint, Control, ReaderId},
 };
 
-use super::{Error, Feeds, lock};
+use super::{Error, Feeds};
 pub(super) use crate::node::checkpoints::{
     checkpoint_holder, consumer_reader, decode_position, trigger_reader,
 };
@@ -59,7 +60,7 @@ impl Progress {
     /// For each trigger that is delivered here, the largest `measure` of its shards.
     pub(crate) fn largest(&self, measure: impl Fn(&ShardProgress) -> u64) -> BTreeMap<TriggerId, u64> {
         let mut largest: BTreeMap<TriggerId, u64> = BTreeMap::new();
-        for ((id, _), progress) in lock(&self.deliveries).iter() {
+        for ((id, _), progress) in self.deliveries.lock().iter() {
             let value = largest.entry(*id).or_default();
             *value = measure(progress).max(*value);
         }
@@ -68,12 +69,12 @@ impl Progress {
 
     /// Queues a report on a consumer, to be stored soon.
     pub(crate) fn report(&self, reader: ReaderId, report: ConsumerProgress) {
-        lock(&self.waiting).entry(report.shard.group).or_default().insert(reader, report);
+        self.waiting.lock().entry(report.shard.group).or_default().insert(reader, report);
         self.reported.notify_one();
     }
 
     fn take(&self, busy: &BTreeSet<GroupId>) -> BTreeMap<GroupId, Reports> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let (later, now) =
             std::mem::take(&mut *waiting).into_iter().partition(|(group, _)| busy.contains(group));
         *waiting = later;
@@ -88,7 +89,7 @@ impl Progress {
             let assigned = consumer.and_then(|consumer| consumer.shards.get(&report.shard));
             assigned.is_some_and(|it| it.epoch == report.epoch && it.owner == Some(report.member))
         });
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let newer = waiting.remove(&group).unwrap_or_default();
         waiting.insert(group, reports.into_iter().chain(newer).collect());
     }
@@ -126,7 +127,7 @@ pub(super) async fn run(feeds: Feeds) {
 impl Feeds {
     /// Publishes how far a delivery on this node is; `None`: it has ended.
     pub(super) fn publish_delivery(&self, id: TriggerId, shard: ShardKey, progress: Option<&ShardProgress>) {
-        let mut deliveries = lock(&self.state.progress.deliveries);
+        let mut deliveries = self.state.progress.deliveries.lock();
         match progress {
             Some(progress) => deliveries.insert((id, shard), progress.clone()),
             None => deliveries.remove(&(id, shard)),

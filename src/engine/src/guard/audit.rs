@@ -3,17 +3,11 @@
 //! An event is logged at once, with the target `audit`: that is the record to keep. For the console, it is also sent to the
 //! catalog, at most one command a second. Events that do not fit into the queue, or whose command fails, are only logged.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use watertable_core::{
-    catalog::{AccessCommand, AuditEvent, AuditOutcome, Catalog, Command},
-    model::format,
-};
+use watertable_core::catalog::{AccessCommand, AuditEvent, AuditOutcome, Catalog, Command};
 
 use crate::node::Node;
 
@@ -39,7 +33,7 @@ struct Queue {
 
 impl Audit {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Records an event. `resource`: the name of its resource in the log.

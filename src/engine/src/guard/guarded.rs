@@ -1,8 +1,9 @@
 //! Admits callers, and authorizes what their operations use.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use hyper::HeaderMap;
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::{
     access::Denial,
     access::{Detail, ItemAccess, Policy, Request, User, decide},
@@ -412,7 +413,7 @@ impl Guarded {
     }
 
     fn draft(&self) -> Option<MutexGuard<'_, AuditDraft>> {
-        self.0.draft.as_ref().map(|draft| draft.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.draft.as_ref().map(|draft| draft.lock())
     }
 
     fn note_table<'a>(&self, table: Option<&'a Table>) -> Option<&'a Table> {
@@ -477,8 +478,7 @@ impl Drop for Admission {
     fn drop(&mut self) {
         self.guard.node().metrics().operations.count(self.rule.operation, self.table.get().copied());
         let Some(draft) = self.draft.take() else { return };
-        let AuditDraft { user, table, other, outcome } =
-            draft.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let AuditDraft { user, table, other, outcome } = draft.into_inner();
         let (name, label) = table
             .map(|(name, label)| {
                 (name.to_string(), label.or_else(|| self.label(&name)).unwrap_or("?".to_owned()))

@@ -9,7 +9,7 @@
 use std::{
     num::NonZero,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     thread,
@@ -18,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -142,7 +143,7 @@ struct Usage {
 impl Reservation {
     /// Reserves `bytes` more for the body, or fails with [`Error::Overloaded`].
     pub fn grow(&self, bytes: usize) -> Result<(), Error> {
-        let mut body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut body = self.usage.body.lock();
         let Some(body) = body.as_mut() else { return Ok(()) };
         let limit = if *body + bytes > SMALL_BODY_BYTES { LARGE_BODIES_MAX } else { REQUEST_MEMORY_MAX };
         self.usage.total.reserve(bytes, limit)?;
@@ -152,14 +153,14 @@ impl Reservation {
 
     /// Releases the memory of the body. After that the client can only send a stream of small, short-lived messages.
     pub fn release(&self) {
-        let body = self.usage.body.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let body = self.usage.body.lock().take();
         self.usage.total.release(body.unwrap_or_default());
     }
 }
 
 impl Drop for Usage {
     fn drop(&mut self) {
-        let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let body = self.body.get_mut().take();
         self.total.release(self.head + body.unwrap_or_default());
     }
 }

@@ -10,10 +10,11 @@ pub(super) mod remote;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
 use watertable_archive::{KeyReader, Keys, wrapped};
 use watertable_core::{
@@ -24,7 +25,6 @@ use watertable_core::{
     },
     health::{ArchiveReport, unrestorable},
     model::{
-        format,
         id::{HistoryId, NodeId},
         limits::RETENTION_MS,
     },
@@ -132,7 +132,7 @@ impl ArchiveAccess {
     }
 
     fn condition(&self) -> MutexGuard<'_, Condition> {
-        self.condition.lock().unwrap_or_else(PoisonError::into_inner)
+        self.condition.lock()
     }
 
     /// Notes a failure for the status, and logs the first of a series.
@@ -243,7 +243,7 @@ impl Node {
     /// Why the archive fails on some node, as far as this one has heard.
     pub(crate) fn archive_failure(&self) -> Option<String> {
         let of_others = || {
-            let reports = self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner);
+            let reports = self.shared.conditions.lock();
             reports.iter().find_map(|(node, report)| Some((*node, report.archive.failure.clone()?)))
         };
         let (node, failure) = self.archive_report().failure.map(|it| (self.id(), it)).or_else(of_others)?;

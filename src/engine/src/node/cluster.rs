@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::PoisonError,
     time::Duration,
 };
 
@@ -200,7 +199,7 @@ impl Node {
     async fn assess_health(&self, is_fresh: bool, hides_names: bool) -> Health {
         if is_fresh {
             let conditions = self.send_to_others(&GetCondition).await.into_iter().collect();
-            *self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner) = conditions;
+            *self.shared.conditions.lock() = conditions;
         }
         let catalog = self.catalog();
         let alive = |node: &NodeId| self.is_up(*node);
@@ -211,7 +210,7 @@ impl Node {
             archive_interval_ms: self.archive().settings.interval.as_millis() as u64,
             alive: catalog.nodes.keys().copied().filter(alive).collect(),
             clock_offsets_ms: catalog.nodes.keys().copied().filter_map(offset).collect(),
-            reports: self.shared.conditions.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            reports: self.shared.conditions.lock().clone(),
         };
         known.reports.insert(self.id(), GetCondition.handle(self));
         let assess = || assess(&catalog, &known);

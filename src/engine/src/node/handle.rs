@@ -5,12 +5,13 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use watertable_core::{
@@ -98,7 +99,7 @@ pub(super) struct Shared {
     pub erase_within: super::EraseWithin,
     pub trigger_memory: usize,
     /// The children that were born here since the items were last flushed.
-    pub unflushed_births: std::sync::Mutex<std::collections::BTreeSet<GroupId>>,
+    pub unflushed_births: parking_lot::Mutex<std::collections::BTreeSet<GroupId>>,
     pub function_endpoint: Option<String>,
     pub expressions: expression::Cache,
     /// The client that calls functions.
@@ -408,16 +409,16 @@ impl Node {
     }
 
     pub(crate) fn running_replica(&self, group: GroupId) -> Option<Arc<Replica>> {
-        self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+        self.shared.replicas.read().get(&group).cloned()
     }
 
     pub(crate) fn replicas(&self) -> Vec<Arc<Replica>> {
-        self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.shared.replicas.read().values().cloned().collect()
     }
 
     /// The replicas that match a filter. For periodic checks: of thousands of replicas, few have work.
     pub(crate) fn replicas_where(&self, filter: impl Fn(&Replica) -> bool) -> Vec<Arc<Replica>> {
-        let replicas = self.shared.replicas.read().unwrap_or_else(PoisonError::into_inner);
+        let replicas = self.shared.replicas.read();
         replicas.values().filter(|replica| filter(replica)).cloned().collect()
     }
 

@@ -7,11 +7,9 @@
 //! A *lane* is the reads or the writes of one partition. A lane may take what is free, and always its share: tables have
 //! equal shares, which their lanes divide. So neither a greedy client nor a partition without a leader makes others wait.
 
-use std::{
-    collections::{BTreeMap, VecDeque, btree_map::Entry},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
@@ -73,7 +71,7 @@ impl InFlightLimit {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Waits until a request may begin. Errors: `Overloaded` if it may not by the time that `deadline` returns.

@@ -3,13 +3,10 @@
 //! A node's cluster is in its data directory, so `--join` cannot change it. But an operator who names a node of another
 //! cluster takes the two for one, and may send clients to both. A node that is alone then stops (`misplacement`).
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, metadata::AsciiMetadataValue};
 use watertable_wire::rpc::{
@@ -29,12 +26,12 @@ pub(super) struct ForeignJoins(Mutex<BTreeSet<String>>);
 
 impl ForeignJoins {
     pub(super) fn addresses(&self) -> BTreeSet<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Returns whether that is news.
     fn set(&self, address: &str, is_foreign: bool) -> bool {
-        let mut addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut addresses = self.0.lock();
         if is_foreign { addresses.insert(address.to_owned()) } else { addresses.remove(address) }
     }
 }

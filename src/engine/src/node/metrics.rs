@@ -1,13 +1,11 @@
 //! A node's counters and histograms.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use watertable_core::{delivery::Verdict, partition::ItemWriteOutput, stream::Record};
 use watertable_log::WriteBatch;
@@ -84,7 +82,7 @@ impl Metrics {
 
     pub(super) fn record_throttled(&self) {
         add(&self.throttled, 1);
-        *self.last_throttled.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.last_throttled.lock() = Some(Instant::now());
     }
 
     /// Counts a request that is refused because of overload, and returns its error.
@@ -95,7 +93,7 @@ impl Metrics {
 
     /// Whether a request has lately been refused because of overload.
     pub(super) fn is_throttling(&self) -> bool {
-        let last = *self.last_throttled.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = *self.last_throttled.lock();
         last.is_some_and(|last| last.elapsed() < THROTTLING_FOR)
     }
 

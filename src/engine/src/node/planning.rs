@@ -1,15 +1,12 @@
 //! Gives the planner what it must know besides the catalog, and runs it. The controller executes its plans.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use watertable_core::{
     catalog::{Command, MoveCommand},
-    model::{format, id::NodeId},
+    model::id::NodeId,
     planner::{self, NodeState, Observation, Plan},
 };
 
@@ -58,7 +55,7 @@ impl Planning {
     }
 
     fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 }
 

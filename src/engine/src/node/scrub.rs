@@ -11,11 +11,9 @@
 pub(super) mod digests;
 mod pass;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use watertable_core::{
@@ -100,7 +98,7 @@ impl Scrubs {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn throttle(&self, is_urgent: bool) -> &Throttle {

@@ -8,14 +8,9 @@
 //! commit index. The node therefore writes that index to a file whenever a commit stalls, which is well before the others can elect
 //! a leader.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::model::id::GroupId;
 use watertable_runtime::{Environment, is_damaged_file, read_json, write_json};
 
@@ -57,7 +52,7 @@ impl Unconfirmed {
     }
 
     fn indexes(&self) -> MutexGuard<'_, CommitIndexes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

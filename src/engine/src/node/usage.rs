@@ -3,13 +3,11 @@
 use std::{
     collections::BTreeMap,
     ops::{Bound, ControlFlow},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::{
     model::id::{GroupId, TableId},
     partition::{Weights, table_and_hash, table_range},
@@ -58,7 +56,7 @@ impl LoadMeter {
     }
 
     fn weighed(&self) -> MutexGuard<'_, (u64, Option<u64>)> {
-        self.weighed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.weighed.lock()
     }
 
     /// Notes the stored key of a request.

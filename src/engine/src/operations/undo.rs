@@ -7,11 +7,12 @@ mod writes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -123,7 +124,7 @@ pub async fn begin(
     let arn = streams::authorize(caller, &request.stream_arn)?;
     let search = StreamSearch::open(node, &arn).await;
     let search = caller.authorize_stream(&arn).and(search)?;
-    let (selector, hash) = request.selection.bind(caller, &search, &arn)?;
+    let (selector, hash) = request.selection.bind(&search, &arn)?;
     let Extent { stretches, newest_ms, .. } = locate(&search, &request.selection, hash).await?;
     // A leader's clock may be ahead of this one.
     let now_ms = if newest_ms > caller.now_ms() { newest_ms } else { asked_ms };
@@ -436,7 +437,7 @@ impl Undo {
         work: impl FnOnce(&mut Ledger) -> Result<T, undo::Error> + Send + 'static,
     ) -> Result<T, Error> {
         let ledger = self.ledger.clone();
-        let work = move || work(&mut ledger.lock().unwrap_or_else(PoisonError::into_inner));
+        let work = move || work(&mut ledger.lock());
         self.caller.node().run_blocking(work).await?.map_err(|error| match error {
             undo::Error::Scratch(_) => Error::LimitExceeded(error.to_string()),
             undo::Error::RevertsUndo { at_ms } => invalid(format!(

@@ -1,10 +1,8 @@
 //! The last calls of each trigger's function.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use watertable_core::model::id::TriggerId;
 
@@ -52,7 +50,7 @@ pub(crate) struct FunctionCalls(Mutex<BTreeMap<TriggerId, VecDeque<FunctionCall>
 impl FunctionCalls {
     /// Adds a call. If there are too many triggers, the one that was idle longest is forgotten.
     pub(crate) fn add(&self, trigger: TriggerId, call: FunctionCall) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let calls = all.entry(trigger).or_default();
         calls.push_front(call);
         calls.truncate(FunctionCall::KEPT_MAX);
@@ -65,18 +63,12 @@ impl FunctionCalls {
 
     /// The calls of a trigger.
     pub(crate) fn of(&self, trigger: TriggerId) -> Vec<FunctionCall> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&trigger)
-            .cloned()
-            .unwrap_or_default()
-            .into()
+        self.0.lock().get(&trigger).cloned().unwrap_or_default().into()
     }
 
     /// Forgets the triggers that no longer exist.
     pub(crate) fn retain(&self, exists: impl Fn(TriggerId) -> bool) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|trigger, _| exists(*trigger));
+        self.0.lock().retain(|trigger, _| exists(*trigger));
     }
 }
 

@@ -1,10 +1,8 @@
 //! The load of the last six hours, in about 300 KiB for each node.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use watertable_core::model::id::NodeId;
 
@@ -71,7 +69,7 @@ pub(crate) struct LoadHistory(Mutex<VecDeque<LoadSample>>);
 impl LoadHistory {
     /// Adds a sample. If the clock was set back, it replaces those that are not older.
     pub(crate) fn add(&self, sample: LoadSample) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.0.lock();
         let older = samples.partition_point(|known| known.at_ms < sample.at_ms);
         samples.truncate(older);
         if samples.len() == SAMPLES_MAX {
@@ -82,7 +80,7 @@ impl LoadHistory {
 
     /// The samples from this time on, ms since 1970.
     pub(crate) fn since(&self, at_ms: u64) -> Vec<LoadSample> {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.lock();
         samples.iter().filter(|sample| sample.at_ms >= at_ms).copied().collect()
     }
 }
@@ -94,7 +92,7 @@ pub(crate) struct PeerLoads(Mutex<BTreeMap<(u64, NodeId), LoadSample>>);
 impl PeerLoads {
     /// Adds samples, and forgets those that are too old at this time, or far ahead of it.
     pub(crate) fn add(&self, told: Vec<(NodeId, Vec<LoadSample>)>, now_ms: u64) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         for (node, samples) in told {
             known.extend(samples.into_iter().map(|sample| ((sample.at_ms, node), sample)));
         }
@@ -103,7 +101,7 @@ impl PeerLoads {
 
     /// The samples from this time on, of one node or of all.
     pub(crate) fn since(&self, at_ms: u64, only: Option<NodeId>) -> Vec<LoadSample> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         let recent = known.range((at_ms, NodeId(0))..);
         recent
             .filter(|((_, node), _)| only.is_none_or(|only| only == *node))

@@ -8,11 +8,12 @@ use std::{
     collections::{HashMap, VecDeque},
     future::ready,
     panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
     task::{AbortHandle, JoinSet, yield_now},
@@ -67,7 +68,7 @@ pub struct Call {
 
 impl Calls {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     /// A stream that accepts calls until its [`StreamGuard`] is dropped.

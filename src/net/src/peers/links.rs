@@ -26,7 +26,6 @@ use super::{
     CONNECT_TIMEOUT, MessageResponse, Peer, Peers, Shared,
     calls::{self, Calls, Execution},
     framing::{self, Reader, Writer},
-    lock,
     route::Route,
     serve_messages,
     watchdog::End,
@@ -54,10 +53,10 @@ impl Peers {
     /// How many links that this node has dialled are open.
     pub fn open_links(&self) -> usize {
         let of_peer = |peer: &Arc<Peer>| {
-            let for_messages = lock(&peer.links).iter().flatten().filter(|route| route.is_open()).count();
-            for_messages + usize::from(lock(&peer.state).linked_calls.is_open())
+            let for_messages = peer.links.lock().iter().flatten().filter(|route| route.is_open()).count();
+            for_messages + usize::from(peer.state.lock().linked_calls.is_open())
         };
-        lock(&self.shared.peers).values().map(of_peer).sum()
+        self.shared.peers.lock().values().map(of_peer).sum()
     }
 }
 
@@ -118,7 +117,7 @@ impl Dialler {
 
     async fn carry_messages(&self, thread: usize, reader: Reader, writer: Writer) {
         let (route, outbox) = Route::new();
-        lock(&self.peer.links)[thread] = Some(route.clone());
+        self.peer.links.lock()[thread] = Some(route.clone());
         // A leader takes an append that overtakes an earlier one for a sign that the follower has lost entries.
         if !self.wait_for_stream().await {
             return;
@@ -140,7 +139,7 @@ impl Dialler {
 
     async fn carry_calls(&self, reader: Reader, writer: Writer) {
         let (calls, guard) = Calls::new();
-        lock(&self.peer.state).linked_calls = calls.clone();
+        self.peer.state.lock().linked_calls = calls.clone();
         let on_responses = |responses| {
             guard.on_responses(responses);
             std::future::ready(())

@@ -1,15 +1,12 @@
 //! The queue of one connection for messages, and the requests that wait for their responses on it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use watertable_wire::rpc::wire::peer::{Frame, Message, message::Body};
 
-use super::lock;
 use crate::threads::after_ready_tasks;
 
 /// Maximum number of messages that may wait for one connection; more are refused.
@@ -53,7 +50,7 @@ impl Route {
     pub(super) fn request(&self, message: Message) -> Option<oneshot::Receiver<Body>> {
         let id = message.id;
         let (sender, response) = oneshot::channel();
-        lock(&self.waiting).insert(id, sender);
+        self.waiting.lock().insert(id, sender);
         if !self.send(message) {
             self.forget(id);
             return None;
@@ -63,11 +60,11 @@ impl Route {
 
     /// Stops waiting for the response to a request.
     pub(super) fn forget(&self, id: u64) {
-        lock(&self.waiting).remove(&id);
+        self.waiting.lock().remove(&id);
     }
 
     pub(super) fn on_response(&self, id: u64, body: Body) {
-        let waiting = lock(&self.waiting).remove(&id);
+        let waiting = self.waiting.lock().remove(&id);
         if let Some(waiting) = waiting {
             let _ = waiting.send(body); // the caller may have given up
         }
@@ -95,7 +92,7 @@ impl Outbox {
 
     /// Drops the queued messages, and fails all waiting requests.
     pub(super) fn clear(&mut self) {
-        lock(&self.route.waiting).clear();
+        self.route.waiting.lock().clear();
         self.taken.clear();
         while self.queued.try_recv().is_ok() {}
     }

@@ -1,11 +1,9 @@
 //! The TLS of a running node: accepts connections, and opens those to other nodes.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     sync::watch,
@@ -72,7 +70,7 @@ impl Tls {
     }
 
     fn mutual(&self) -> Mutual {
-        let mut mutual = self.mutual.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mutual = self.mutual.lock();
         let secrets = self.secrets.borrow().clone();
         if mutual.secrets != secrets {
             *mutual = Mutual::of(secrets);

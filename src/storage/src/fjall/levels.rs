@@ -10,7 +10,7 @@ use std::{
     io,
     ops::Bound,
     path::Path,
-    sync::{Arc, Mutex, PoisonError, RwLock, Weak},
+    sync::{Arc, Weak},
 };
 
 use ::fjall::{AbstractTree, Keyspace};
@@ -21,6 +21,7 @@ use lsm_tree::{
     mvcc_stream::MvccStream,
     table::filter::standard_bloom,
 };
+use parking_lot::{Mutex, RwLock};
 
 use super::{blobs::Blobs, merger::REWRITTEN_MAX};
 use crate::{
@@ -60,7 +61,7 @@ pub(crate) struct Published {
 impl Published {
     /// Never waits for the disk.
     pub(crate) fn get(&self) -> Arc<Levels> {
-        self.newest.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.newest.read().clone()
     }
 
     /// Publishes the present tables, and returns them. Waits while fjall changes them.
@@ -89,11 +90,11 @@ impl Published {
                 middle,
                 blobs,
             });
-            let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.all.lock();
             all.retain(|levels| levels.strong_count() > 0);
             all.push(Arc::downgrade(&levels));
             drop(all);
-            let mut published = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+            let mut published = self.newest.write();
             if levels.version > published.version {
                 std::mem::swap(&mut *published, &mut levels);
             }
@@ -104,7 +105,7 @@ impl Published {
 
     /// All files that may still be read, by folder and number.
     pub(crate) fn in_use(&self) -> BTreeSet<(&'static str, u64)> {
-        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all = self.all.lock().clone();
         let all: Vec<Arc<Levels>> = all.iter().filter_map(Weak::upgrade).collect();
         let tables = all.iter().flat_map(|levels| levels.tables()).map(|table| (TABLES_FOLDER, table.id()));
         let blobs = all.iter().flat_map(|levels| levels.blob_files()).map(|file| (BLOBS_FOLDER, file.id()));

@@ -8,7 +8,7 @@
 use std::{
     fs, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
     thread::JoinHandle,
     time::Duration,
 };
@@ -19,6 +19,7 @@ use lsm_tree::{
     compaction::{CompactionStrategy, Leveled, PullDown},
     file::{BLOBS_FOLDER, CURRENT_VERSION_FILE, TABLES_FOLDER},
 };
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use super::{
     blobs, failed, files,
@@ -197,14 +198,14 @@ impl Drop for Merger {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn run(&self) {
         loop {
             let is_idle = |state: &mut State| !state.is_due && state.asked.is_none() && !state.stopping;
-            let mut state =
-                self.changed.wait_while(self.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state();
+            self.changed.wait_while(&mut state, is_idle);
             if state.stopping || state.trouble > Some(Trouble::Full) {
                 return;
             }
@@ -220,7 +221,7 @@ impl Shared {
             } else {
                 let mut state = self.state();
                 state.is_due = true;
-                drop(self.changed.wait_timeout_while(state, RETRY_PAUSE, |state| !state.stopping));
+                self.changed.wait_while_for(&mut state, |state| !state.stopping, RETRY_PAUSE);
             }
         }
     }
@@ -389,7 +390,7 @@ impl Shared {
         doing: &'static str,
         work: impl FnOnce() -> Result<(), ::fjall::Error>,
     ) -> Result<(), Failure> {
-        let changing = self.changing.read().unwrap_or_else(PoisonError::into_inner);
+        let changing = self.changing.read();
         let done = work();
         self.levels.update(&self.keyspace);
         drop(changing);
@@ -410,7 +411,7 @@ impl Shared {
 
     /// Deletes the tables and blob files that nothing uses. Returns their size.
     fn sweep(&self) -> io::Result<u64> {
-        let _alone = self.changing.write().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.changing.write();
         let (path, version) = (self.keyspace.path(), self.levels.update(&self.keyspace).version);
         // If only its last sync has failed, the change is on the disk, and the next start needs its tables.
         if !fs::read(path.join(CURRENT_VERSION_FILE))?.starts_with(&version.to_le_bytes()) {

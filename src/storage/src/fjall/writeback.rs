@@ -11,7 +11,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -24,6 +24,7 @@ use lsm_tree::{
     Slice,
     file::{BLOBS_FOLDER, TABLES_FOLDER},
 };
+use parking_lot::Mutex;
 
 use super::{
     levels::Published,
@@ -100,7 +101,7 @@ impl Writeback {
     }
 
     pub(crate) fn set_threshold(&self, threshold: Threshold) {
-        *self.threshold.lock().unwrap_or_else(PoisonError::into_inner) = threshold;
+        *self.threshold.lock() = threshold;
     }
 
     /// The blobs that a merge would move now.
@@ -180,13 +181,16 @@ fn newest(directory: &Path) -> Option<PathBuf> {
 }
 
 /// A compaction filter is the only code of ours that a merge calls. This one keeps every item.
+// fjall asks for this. Its locks hold plain values, which a panic leaves usable.
+impl std::panic::RefUnwindSafe for Writeback {}
+
 impl Factory for Writeback {
     fn name(&self) -> &str {
         "writeback"
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        let threshold = *self.threshold.lock().unwrap_or_else(PoisonError::into_inner);
+        let threshold = *self.threshold.lock();
         Box::new(Merge { steps: self.steps(), relocation: self.relocation(threshold), blobs_folder: None })
     }
 }

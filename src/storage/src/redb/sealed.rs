@@ -13,13 +13,11 @@
 
 use std::{
     fmt, io,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use ::redb::{BackendError, StorageBackend};
+use parking_lot::Mutex;
 use watertable_encryption::{Encryption, Sealer};
 
 use crate::batch::SCALE;
@@ -105,10 +103,6 @@ impl<B> Sealed<B> {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<B: StorageBackend> Sealed<B> {
     /// Runs `work` with the extent of a page.
     fn with_extent(
@@ -117,7 +111,7 @@ impl<B: StorageBackend> Sealed<B> {
         work: impl FnOnce(&mut Extent) -> Result<(), BackendError>,
     ) -> Result<(), BackendError> {
         let number = page / EXTENT;
-        let mut place = lock(&self.extents[number as usize % EXTENTS_MAX]);
+        let mut place = self.extents[number as usize % EXTENTS_MAX].lock();
         match &mut *place {
             Some(extent) if extent.number == number => return work(extent),
             Some(other) if !self.has_failed.load(Ordering::Acquire) => other.write_seals(&self.below)?,
@@ -151,15 +145,15 @@ impl<B: StorageBackend> Sealed<B> {
     }
 
     fn write_seals(&self) -> Result<(), BackendError> {
-        let write = |place| {
-            lock::<Option<Box<Extent>>>(place).as_mut().map_or(Ok(()), |it| it.write_seals(&self.below))
+        let write = |place: &Mutex<Option<Box<Extent>>>| {
+            place.lock().as_mut().map_or(Ok(()), |it| it.write_seals(&self.below))
         };
         self.extents.iter().try_for_each(write)
     }
 
     /// Does the writes that wait: of seals, and once those are synced, to the first page.
     fn flush(&self) -> Result<(), BackendError> {
-        let mut unsynced = lock(&self.unsynced);
+        let mut unsynced = self.unsynced.lock();
         if unsynced.bytes > 0 {
             self.write_seals()?;
             if !unsynced.first_page.is_empty() {
@@ -206,7 +200,7 @@ impl<B: StorageBackend> StorageBackend for Sealed<B> {
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let pages = length.div_ceil(PAGE);
         for place in &self.extents {
-            lock(place).take_if(|extent| extent.number * EXTENT >= pages);
+            place.lock().take_if(|extent| extent.number * EXTENT >= pages);
         }
         self.below.set_len((pages + pages.div_ceil(EXTENT)) * PAGE)
     }
@@ -234,7 +228,7 @@ impl<B: StorageBackend> StorageBackend for Sealed<B> {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset + data.len() as u64 <= PAGE {
-            lock(&self.unsynced).first_page.push((offset, data.to_vec()));
+            self.unsynced.lock().first_page.push((offset, data.to_vec()));
             return Ok(());
         }
         let mut body = [0; PAGE as usize];
@@ -247,7 +241,7 @@ impl<B: StorageBackend> StorageBackend for Sealed<B> {
                 self.below.write(page_offset(page), &body)
             })?;
         }
-        let mut unsynced = lock(&self.unsynced);
+        let mut unsynced = self.unsynced.lock();
         unsynced.bytes += data.len();
         if unsynced.bytes - unsynced.stepped_bytes < STEP_BYTES {
             return Ok(());

@@ -24,14 +24,12 @@ use std::{
     io::{self, Write},
     os::unix::fs::{FileExt, MetadataExt},
     path::Path,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use ::redb::BackendError;
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::{
@@ -71,7 +69,7 @@ pub(super) struct Spare {
 
 impl Spare {
     fn mirror(&self) -> MutexGuard<'_, Mirror> {
-        self.mirror.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mirror.lock()
     }
 
     /// To be called before redb opens the store's file, which a restoration may have changed.

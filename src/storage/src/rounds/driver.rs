@@ -3,8 +3,10 @@
 //! A round takes two steps, so commits and reads meet rounds that are under way. Nothing can wait here: a flush does the
 //! steps that it needs itself, and commits are never slowed down.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{COLLECTED_BYTES, REFUSED_PAUSE, Rounds, Shared, Tables, Writer};
 use crate::{aside::Reads, recent::Runs};
@@ -35,7 +37,7 @@ impl<T: Tables> Rounds<T> {
 
 impl<T: Tables> Driver<T> {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether a round has begun, and not ended.

@@ -3,11 +3,9 @@
 //! An import finishes the removals that overlap it. A second thread that still deleted items for such a removal would then delete the
 //! imported ones.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Condvar, Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
+use parking_lot::{Condvar, Mutex};
 use watertable_core::model::id::GroupId;
 
 /// The groups whose removals some thread is finishing.
@@ -26,9 +24,9 @@ pub(super) struct Claim<'a> {
 impl Claims {
     /// Waits until no other thread has any of these groups.
     pub(super) fn claim<'a>(&'a self, groups: &'a [GroupId]) -> Claim<'a> {
-        let claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = self.claimed.lock();
         let is_taken = |claimed: &mut BTreeSet<GroupId>| groups.iter().any(|group| claimed.contains(group));
-        let mut claimed = self.released.wait_while(claimed, is_taken).unwrap_or_else(PoisonError::into_inner);
+        self.released.wait_while(&mut claimed, is_taken);
         claimed.extend(groups);
         Claim { claims: self, groups }
     }
@@ -36,7 +34,7 @@ impl Claims {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut claimed = self.claims.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = self.claims.claimed.lock();
         for group in self.groups {
             claimed.remove(group);
         }

@@ -2,10 +2,11 @@
 
 use std::{
     ops::{Bound, ControlFlow},
-    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use watertable_core::{model::id::GroupId, partition::Span};
 
 use super::{
@@ -34,12 +35,12 @@ fn bounds_of((from, to): &Span) -> Bounds {
 
 impl Store {
     fn running_salvage(&self) -> MutexGuard<'_, Option<Salvage>> {
-        self.salvage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.salvage.lock()
     }
 
     /// The hole of a complete copy in which a key lies. Also `None` while a salvage takes a step.
     fn coming_hole_at(&self, key: &[u8]) -> Option<KeyRange> {
-        let salvage = self.salvage.try_lock().ok()?;
+        let salvage = self.salvage.try_lock()?;
         salvage.as_ref()?.final_holes()?.iter().find(|hole| hole.contains(key)).cloned()
     }
 
@@ -55,7 +56,7 @@ impl Store {
 
     /// Closes the successor of a cancelled salvage, and deletes its files. Returns `false` if a view still reads those files.
     fn discard_cancelled(&self) -> bool {
-        let mut cancelled = self.cancelled.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cancelled = self.cancelled.lock();
         if cancelled.as_ref().is_some_and(|engine| Arc::strong_count(engine) > 1) {
             return false;
         }
@@ -80,7 +81,7 @@ impl Store {
 
     /// Completes the imports and removals that damage had kept from ending when the store was opened.
     fn finish_stuck_removals(&self) -> Result<(), Error> {
-        let stuck = std::mem::take(&mut *self.stuck.lock().unwrap_or_else(PoisonError::into_inner));
+        let stuck = std::mem::take(&mut *self.stuck.lock());
         self.remove_finish(&Vec::from_iter(stuck), &|| true)
     }
 }
@@ -201,7 +202,7 @@ impl Repair for Store {
         let salvage = self.running_salvage().take();
         if let Some(salvage) = salvage {
             self.disk.pause_at_last().set_successor(None);
-            *self.cancelled.lock().unwrap_or_else(PoisonError::into_inner) = Some(salvage.into_successor());
+            *self.cancelled.lock() = Some(salvage.into_successor());
         }
         // The successor's threads end here, and not while writes are paused.
         self.discard_cancelled();

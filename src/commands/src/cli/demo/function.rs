@@ -1,9 +1,10 @@
 //! The function that the demo's trigger calls: an HTTP server on loopback that records what it receives.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::{Router, body::Bytes, extract::State, http::StatusCode, routing::post};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -90,23 +91,23 @@ impl Function {
 
     /// The event id of every delivery so far in order of arrival, repeats included.
     pub(super) fn event_ids(&self) -> Vec<String> {
-        lock(&self.received).event_ids.clone()
+        self.received.lock().event_ids.clone()
     }
 
     /// The number of deliveries so far, repeats included.
     pub(super) fn deliveries(&self) -> usize {
-        lock(&self.received).event_ids.len()
+        self.received.lock().event_ids.len()
     }
 
     /// A change that has arrived since the last sample was taken. If possible, it has the preferred event name.
     pub(super) fn take_sample(&self, preferred_name: &str) -> Option<Sample> {
-        let mut latest = std::mem::take(&mut lock(&self.received).latest);
+        let mut latest = std::mem::take(&mut self.received.lock().latest);
         latest.remove(preferred_name).or_else(|| latest.into_values().next())
     }
 
     /// Frees the recorded event ids, and records no more. The function still accepts calls.
     pub(super) fn stop_recording(&self) {
-        *lock(&self.received) = Received { is_recording_stopped: true, ..Received::default() };
+        *self.received.lock() = Received { is_recording_stopped: true, ..Received::default() };
     }
 }
 
@@ -114,7 +115,7 @@ impl Function {
 async fn on_call(State(received): State<Arc<Mutex<Received>>>, body: Bytes) -> StatusCode {
     let now_ms = time::now_ms();
     let Ok(batch) = serde_json::from_slice::<Batch>(&body) else { return StatusCode::BAD_REQUEST };
-    let mut received = lock(&received);
+    let mut received = received.lock();
     if received.is_recording_stopped {
         return StatusCode::OK;
     }
@@ -133,8 +134,4 @@ pub(super) fn delivering_nodes(trigger: &Trigger) -> Option<Vec<NodeId>> {
     let unfinished = trigger.shards.iter().filter(|shard| !shard.done);
     let nodes: Vec<NodeId> = unfinished.map(|shard| shard.node_id.map(NodeId)).collect::<Option<_>>()?;
     (nodes.len() == PARTITIONS as usize).then_some(nodes)
-}
-
-fn lock(received: &Mutex<Received>) -> MutexGuard<'_, Received> {
-    received.lock().unwrap_or_else(PoisonError::into_inner)
 }

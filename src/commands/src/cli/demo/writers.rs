@@ -1,10 +1,11 @@
 //! The writers that keep changing the users, and what they measure: acknowledged writes, and the pauses between them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use watertable_client::{BatchWrite, Client, Kind, Table, WriteOptions};
@@ -67,14 +68,14 @@ impl Writers {
         let puts: Vec<BatchWrite> = accounts.map(|item| BatchWrite::Put(self.table.clone(), item)).collect();
         for batch in puts.chunks(BATCH_SIZE) {
             self.client.batch_write(batch).await?;
-            lock(&self.progress).counts.acknowledged += batch.len() as u64;
+            self.progress.lock().counts.acknowledged += batch.len() as u64;
         }
         Ok(())
     }
 
     /// Writes until `until` completes, and returns its output. Each writer pauses for `interval` after a write.
     pub(super) async fn run<T>(&self, interval: Duration, until: impl Future<Output = T>) -> T {
-        let writers = std::mem::take(&mut *lock(&self.idle));
+        let writers = std::mem::take(&mut *self.idle.lock());
         assert!(!writers.is_empty(), "the writers are already running");
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
@@ -85,21 +86,21 @@ impl Writers {
         // The tasks are not aborted: a write in flight would have a record in the stream, but would not be counted.
         stop.store(true, Ordering::Relaxed);
         let writers = tasks.join_all().await;
-        *lock(&self.idle) = writers;
+        *self.idle.lock() = writers;
         output
     }
 
     pub(super) fn counts(&self) -> WriteCounts {
-        lock(&self.progress).counts
+        self.progress.lock().counts
     }
 
     /// Each partition's longest time between two acknowledged writes, since [`Self::reset_pauses`].
     pub(super) fn longest_pauses(&self) -> Vec<Duration> {
-        lock(&self.progress).partitions.iter().map(|partition| partition.longest_pause).collect()
+        self.progress.lock().partitions.iter().map(|partition| partition.longest_pause).collect()
     }
 
     pub(super) fn reset_pauses(&self) {
-        for partition in &mut lock(&self.progress).partitions {
+        for partition in &mut self.progress.lock().partitions {
             partition.longest_pause = Duration::ZERO;
         }
     }
@@ -108,7 +109,7 @@ impl Writers {
     pub(super) async fn wait_for_all_partitions(&self) -> Result<(), Error> {
         let start = Instant::now();
         wait_for("every partition to accept a write", async || {
-            let progress = lock(&self.progress);
+            let progress = self.progress.lock();
             let has_written = |partition: &PartitionProgress| partition.last_acknowledged > Some(start);
             Ok(progress.partitions.iter().all(has_written).then_some(()))
         })
@@ -158,8 +159,8 @@ impl Writer {
         };
         user.last_write_failed = result.is_err();
         match result {
-            Ok(_) => lock(&self.progress).on_acknowledged(self.partition),
-            Err(error) if error.kind() == Kind::Unknown => lock(&self.progress).counts.unknown += 1,
+            Ok(_) => self.progress.lock().on_acknowledged(self.partition),
+            Err(error) if error.kind() == Kind::Unknown => self.progress.lock().counts.unknown += 1,
             // The write was not applied, so the stream has no record to account for.
             Err(_) => {}
         }
@@ -191,10 +192,6 @@ fn partition_of(schema: &KeySchema, user: usize) -> usize {
     let hash = schema.key_of_key(&data::key(user)).expect("the key fits the table").hash();
     let range_size = u64::MAX / u64::from(PARTITIONS) + 1;
     (hash / range_size) as usize
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

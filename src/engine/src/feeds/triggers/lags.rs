@@ -9,7 +9,7 @@ use watertable_core::{
 };
 
 use crate::{
-    feeds::{Feeds, Lag, lock},
+    feeds::{Feeds, Lag},
     node::LOOKUPS_MAX,
 };
 
@@ -63,7 +63,7 @@ pub(crate) async fn run(feeds: Feeds) {
             }
         }
         let has_series = !lags.is_empty();
-        *lock(&feeds.state.paused_lags) = lags;
+        *feeds.state.paused_lags.lock() = lags;
         tokio::time::sleep(TICK).await;
         let has_work = async {
             watched
@@ -92,7 +92,7 @@ fn is_measured_here(feeds: &Feeds, catalog: &Catalog, table: &Table) -> bool {
 /// The age is at least the retention if records are trimmed. A shard that does not respond counts with the last result.
 async fn measure_if_due(feeds: &Feeds, table: &Table, trigger: &Trigger) -> Measured {
     let at_ms = feeds.node.now_ms();
-    let last = lock(&feeds.state.paused_lags).get(&trigger.id).copied();
+    let last = feeds.state.paused_lags.lock().get(&trigger.id).copied();
     if let Some(last) = last.filter(|last| !last.is_due(at_ms, table.retention_ms)) {
         return last;
     }
@@ -122,7 +122,7 @@ impl Feeds {
     pub(crate) fn trigger_lags(&self) -> Vec<(String, u64)> {
         let now_ms = self.node.now_ms();
         let mut lags: BTreeMap<TriggerId, u64> =
-            lock(&self.state.paused_lags).iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect();
+            self.state.paused_lags.lock().iter().map(|(id, lag)| (*id, lag.age_ms_at(now_ms))).collect();
         let age_ms = |progress: &ShardProgress| progress.oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
         for (id, age_ms) in self.state.progress.largest(age_ms) {
             let lag = lags.entry(id).or_default();
@@ -152,7 +152,7 @@ impl Feeds {
         let mut losses: BTreeMap<TriggerId, u64> =
             triggers.map(|trigger| (trigger.id, trigger.has_loss().into())).collect();
         losses.extend(
-            lock(&self.state.paused_lags).iter().filter(|(_, lag)| lag.has_gap).map(|(id, _)| (*id, 1)),
+            self.state.paused_lags.lock().iter().filter(|(_, lag)| lag.has_gap).map(|(id, _)| (*id, 1)),
         );
         self.labelled(losses)
     }

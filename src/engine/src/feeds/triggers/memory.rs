@@ -17,16 +17,15 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, watch};
 use watertable_core::model::id::TriggerId;
-
-use crate::feeds::lock;
 
 /// What a read of a full page takes: the entries of the log, their events, and the body of a call with these.
 const READ_BYTES: usize = 6 << 20;
@@ -87,7 +86,7 @@ impl Budget {
 
     /// An empty account for a delivery of a trigger.
     pub(crate) fn account(self: &Arc<Self>, id: TriggerId) -> Account {
-        let mut triggers = lock(&self.triggers);
+        let mut triggers = self.triggers.lock();
         let trigger = triggers.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
             let pool = Pool::new(self.node.bytes / 2, &self.pressure);
             triggers.retain(|_, pool| pool.strong_count() > 0);

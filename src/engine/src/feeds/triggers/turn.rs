@@ -5,17 +5,18 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::{Instant, sleep, timeout},
 };
 use watertable_core::delivery::{CallLimit, CallPhase, TURN_RENEWAL_MS, TurnRequest};
 
-use crate::feeds::{Feeds, lock};
+use crate::feeds::Feeds;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often the end of a call is reported before its turn is left to expire.
@@ -34,7 +35,7 @@ pub(crate) struct CallQueues(Mutex<BTreeMap<CallLimit, Weak<Semaphore>>>);
 
 impl CallQueues {
     fn get(&self, limit: &CallLimit) -> Arc<Semaphore> {
-        let mut queues = lock(&self.0);
+        let mut queues = self.0.lock();
         queues.get(limit).and_then(Weak::upgrade).unwrap_or_else(|| {
             let queue = Arc::new(Semaphore::new(limit.calls_max as usize));
             queues.retain(|_, queue| queue.strong_count() > 0);

@@ -12,14 +12,10 @@
 //! | is new on its node | is hollow from the start |
 //! | crashed before the birth was flushed | applies the seal and gives birth again; the children keep their logs |
 
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{Arc, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
+use parking_lot::MutexGuard;
 use watertable_core::{
     catalog::{Catalog, Partition, Split},
     model::{format, id::GroupId},
@@ -207,7 +203,7 @@ impl NodeRequest for GetDurable {
 
 impl Node {
     fn unflushed_births(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.shared.unflushed_births.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.unflushed_births.lock()
     }
 
     /// Whether each child of a split partition has its items on the disks of a majority of its nodes.

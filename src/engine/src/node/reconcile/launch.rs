@@ -3,11 +3,7 @@
 //! Each initial member bootstraps a group by itself: all write the same first entry, the membership, before they take
 //! part. Votes alone would not do: a group whose members had voted but had no entry would never get one.
 
-use std::{
-    io,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 use watertable_core::{
@@ -121,7 +117,7 @@ pub(super) async fn start_replica(
     birth::inherit_calls(node, catalog, &replica);
     let name = table.map(|table| table.label(node.is_encrypted()));
     tracing::info!(group = group.0, table = name, "replica started");
-    shared.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
+    shared.replicas.write().insert(group, replica);
     let threads = &shared.environment.group_threads;
     let _on_its_thread = threads.enter(threads.thread_of(group));
     shared.tasks.spawn("replica", replica_loop.run());

@@ -1,10 +1,8 @@
 //! The replicas of a node that have lost their items. They take no part in their groups until they have them back.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use watertable_core::model::id::GroupId;
 
@@ -49,6 +47,6 @@ impl LostReplicas {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 }

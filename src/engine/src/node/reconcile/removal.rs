@@ -1,6 +1,6 @@
 //! Deletes replicas: those of groups that no longer exist, and those that have moved to another node.
 
-use std::{collections::BTreeMap, io, sync::PoisonError};
+use std::{collections::BTreeMap, io};
 
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -50,7 +50,7 @@ pub(super) async fn stop(
     epoch: Option<u64>,
 ) -> io::Result<Removal> {
     let mut items = partition.map(|it| (it.table, it.range));
-    let running = node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    let running = node.shared.replicas.write().remove(&group);
     if let Some(replica) = running {
         replica.shutdown().await;
         items = Some((replica.table, replica.range));

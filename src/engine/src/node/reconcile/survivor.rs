@@ -6,14 +6,11 @@
 
 mod plan;
 
-use std::{io, sync::PoisonError};
+use std::io;
 
 use watertable_core::{
     catalog::{Command, MoveCommand, Partition},
-    model::{
-        format,
-        id::{GroupId, NodeId},
-    },
+    model::id::{GroupId, NodeId},
 };
 use watertable_raft::{LogStore, PartitionMachine, StateMachine};
 
@@ -30,7 +27,7 @@ pub(super) async fn continue_alone(node: &Node, partition: &Partition) -> io::Re
     if !node.catalog_group().flush().await {
         return Ok(false);
     }
-    let running = node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    let running = node.shared.replicas.write().remove(&group);
     if let Some(replica) = running {
         replica.shutdown().await;
     }

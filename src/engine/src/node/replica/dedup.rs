@@ -2,10 +2,11 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::{
     model::id::{CallId, GroupId},
     partition::{
@@ -38,7 +39,7 @@ pub(crate) type CallsOf = (GroupId, SharedCalls);
 
 impl InheritedCalls {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Vec<CallsOf>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

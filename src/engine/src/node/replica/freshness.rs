@@ -4,7 +4,7 @@
 //! consistent read that this node began then: its response names an index of the log that includes all those writes. Heartbeats
 //! would be no proof, because they may be late or come from a deposed leader, and an idle group sends none.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// A replica may answer in place of a missing leader if it was up to date this long ago, ms.
 const AGE_MS_MAX: u64 = 5_000;
@@ -47,7 +47,7 @@ impl Freshness {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

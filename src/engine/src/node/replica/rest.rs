@@ -9,11 +9,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use watertable_core::{
     catalog::{Catalog, Partition, Stream},
@@ -77,7 +78,7 @@ impl RestingReplica {
 
 impl RestingReplicas {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Box<RestingReplica>>> {
-        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replicas.lock()
     }
 
     /// The number of replicas at rest.
@@ -88,7 +89,7 @@ impl RestingReplicas {
     /// Has a replica started again at once.
     pub(crate) fn resume(&self, group: GroupId) {
         if self.lock().remove(&group).is_some() {
-            self.resumed.lock().unwrap_or_else(PoisonError::into_inner).push(group);
+            self.resumed.lock().push(group);
             self.has_resumed.notify_one();
         }
     }
@@ -96,7 +97,7 @@ impl RestingReplicas {
     /// Waits until replicas are to be started again, and returns them. Cancel safe.
     pub(crate) async fn resumed(&self) -> Vec<GroupId> {
         self.has_resumed.notified().await;
-        std::mem::take(&mut self.resumed.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.resumed.lock())
     }
 
     /// A view of each replica at rest, as it was when it stopped.
@@ -210,7 +211,7 @@ async fn stop_replica(node: &Node, catalog: &Catalog, Unused { replica, due_ms, 
     (last_state.status.voters, last_state.status.majorities, last_state.status.matched) = Default::default(); // half of its memory
 
     let rest = RestingReplica { last_state, holders: partition.replicas.clone(), due_ms };
-    node.shared.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    node.shared.replicas.write().remove(&group);
     // From here on the replica can be resumed. This same task would start it, so not before it has stopped.
     node.shared.resting.lock().insert(group, rest.into());
     replica.shutdown().await;

@@ -4,11 +4,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     ops::{Bound, ControlFlow},
-    sync::{Mutex, PoisonError, atomic::Ordering},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use watertable_core::{
     model::id::{GroupId, TransactionId},
@@ -41,7 +42,7 @@ const TOKENS_MAX: usize = 50_000;
 impl Node {
     /// Whether this node has committed another request with the same token recently.
     pub(crate) fn is_token_used(&self, token: TransactionId, digest: u128) -> bool {
-        let tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let tokens = self.shared.tokens.0.lock();
         let known = tokens.iter().find_map(|tokens| tokens.get(&token));
         let is_recent = |since: &Instant| since.elapsed() < Duration::from_millis(DECISION_RETENTION_MS);
         known.is_some_and(|(known, since)| *known != digest && is_recent(since))
@@ -49,7 +50,7 @@ impl Node {
 
     /// Remembers the token of a transaction that was committed.
     pub(crate) fn record_token(&self, token: TransactionId, digest: u128) {
-        let mut tokens = self.shared.tokens.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.shared.tokens.0.lock();
         if tokens[0].len() >= TOKENS_MAX {
             tokens[1] = std::mem::take(&mut tokens[0]);
         }

@@ -1,18 +1,13 @@
 //! The catalog's leader grants the turns of triggers that limit their concurrent calls (`delivery::Turns`).
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
-use watertable_core::{
-    delivery::{CallLimit, CallPhase, TurnRequest, Turns},
-    model::format,
-};
+use watertable_core::delivery::{CallLimit, CallPhase, TurnRequest, Turns};
 
 use super::{
     attempts::{RETRY_DELAY, millis},
@@ -40,7 +35,7 @@ struct TermState {
 
 impl TurnGranter {
     fn lock(&self) -> MutexGuard<'_, Option<TermState>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn term(&self) -> Option<u64> {

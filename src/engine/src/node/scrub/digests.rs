@@ -6,11 +6,12 @@
 use std::{
     collections::BTreeMap,
     ops::{Bound, ControlFlow},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use watertable_core::{
@@ -68,10 +69,6 @@ impl Default for Digests {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Digests {
     /// What the state machines call.
     pub(in crate::node) fn on_request(&self) -> OnDigest {
@@ -79,7 +76,7 @@ impl Digests {
         let sender = self.sender.clone();
         Arc::new(move |request| {
             let DigestRequest { group, index, .. } = request;
-            let mut states = lock(&states);
+            let mut states = states.lock();
             let state =
                 if sender.try_send(request).is_ok() { DigestState::Computing } else { DigestState::Missing };
             states.insert(group, (index, state));
@@ -87,11 +84,11 @@ impl Digests {
     }
 
     fn state(&self, group: GroupId, index: u64) -> Option<DigestState> {
-        lock(&self.states).get(&group).filter(|(asked, _)| *asked == index).map(|(_, state)| *state)
+        self.states.lock().get(&group).filter(|(asked, _)| *asked == index).map(|(_, state)| *state)
     }
 
     fn finish(&self, group: GroupId, index: u64, result: DigestState) {
-        if let Some((_, state)) = lock(&self.states).get_mut(&group).filter(|(asked, _)| *asked == index) {
+        if let Some((_, state)) = self.states.lock().get_mut(&group).filter(|(asked, _)| *asked == index) {
             *state = result;
         }
     }
@@ -100,14 +97,14 @@ impl Digests {
 /// Computes the digests that entries ask for, until the node stops.
 pub(super) async fn run(node: Node) {
     let digests = &node.shared.scrubs.digests;
-    let mut receiver = lock(&digests.receiver).take().expect("one task computes the digests");
+    let mut receiver = digests.receiver.lock().take().expect("one task computes the digests");
     let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
     let node = &node;
     let serve = |request: DigestRequest| async move {
         let DigestRequest { group, index, .. } = request;
         digests.finish(group, index, compute(node, request).await);
         let catalog = node.catalog();
-        lock(&digests.states).retain(|other, _| *other == group || catalog.partitions.contains_key(other));
+        digests.states.lock().retain(|other, _| *other == group || catalog.partitions.contains_key(other));
     };
     requests.for_each_concurrent(DIGESTS_MAX, serve).await;
 }

@@ -1,12 +1,10 @@
 //! Entries that were decompressed lately. The live readers of a shard want the same ones at about the same time, and a reader
 //! with small pages wants one many times.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use watertable_core::{model::Corrupt, partition::entry};
 
 const BYTES_MAX: usize = 8 << 20;
@@ -40,7 +38,7 @@ impl EntryCache {
     }
 
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

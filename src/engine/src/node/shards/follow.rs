@@ -7,21 +7,15 @@
 //!
 //! The checkpoints of readers are in the partitions' logs. For readers served by this node, newer ones are in memory.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, oneshot},
     time::timeout,
 };
 use watertable_core::{
-    model::{
-        format,
-        id::{GroupId, TableId},
-    },
+    model::id::{GroupId, TableId},
     partition::{
         Checkpoint, IndexFeedBatch, IndexFeedPosition, Indexes, ReaderId, Write, WriteAction, entry,
     },
@@ -76,7 +70,7 @@ impl IndexFeeds {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(GroupId, TableId), IndexProgress>> {
-        self.by_source.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_source.lock()
     }
 }
 
@@ -205,7 +199,7 @@ pub(crate) struct ServedReaders(Mutex<BTreeMap<(GroupId, ReaderId), Checkpoint>>
 
 impl ServedReaders {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(GroupId, ReaderId), Checkpoint>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,14 +1,11 @@
 //! Knows which global indexes are being read, at any node. Busy partitions feed those at once, and the others in batches.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::Instant};
-use watertable_core::model::{format, id::TableId};
+use watertable_core::model::id::TableId;
 
 use crate::node::{Node, routing::broadcast::NodeRequest};
 
@@ -31,16 +28,12 @@ struct Recent(Mutex<BTreeMap<TableId, Instant>>);
 
 impl Recent {
     fn has(&self, index: TableId) -> bool {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&index)
-            .is_some_and(|end| *end > Instant::now())
+        self.0.lock().get(&index).is_some_and(|end| *end > Instant::now())
     }
 
     fn add(&self, index: TableId, duration: Duration) {
         let now = Instant::now();
-        let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.0.lock();
         if ends.insert(index, now + duration).is_none() {
             ends.retain(|_, end| *end > now);
         }

@@ -9,18 +9,15 @@
 //! other: when the log is to be cut at entries that these lack, the trim horizon jumps there. A child's does so only after its
 //! ancestors' ([`make_way`]).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use watertable_archive::{list_chunks, read_chunk};
 use watertable_core::{
     archive::{ChunkName, Place, entries_of},
-    model::{format, id::GroupId},
+    model::id::GroupId,
     partition::{
         Control, Offload, Offset,
         entry::{self, Entry},
@@ -106,7 +103,7 @@ impl<'a> Offloaded<'a> {
     async fn chunk_at(&self, index: u64) -> Result<ChunkName, objects::Error> {
         let find =
             |names: &[ChunkName]| names.iter().find(|it| (it.first..=it.last).contains(&index)).copied();
-        let listings = || self.node.archive().chunks.listings.lock().unwrap_or_else(PoisonError::into_inner);
+        let listings = || self.node.archive().chunks.listings.lock();
         if let Some(name) = listings().get(&self.place).and_then(|names| find(names)) {
             return Ok(name);
         }
@@ -138,7 +135,7 @@ impl<'a> Offloaded<'a> {
         if entries.iter().any(|(index, _)| !(name.first..=name.last).contains(index)) {
             // It was merged, and so were its neighbours.
             let listings = &self.node.archive().chunks.listings;
-            listings.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.place);
+            listings.lock().remove(&self.place);
         }
         recent.insert(path, entries.clone(), bytes);
         Ok(entries)

@@ -2,13 +2,10 @@
 //!
 //! Trimming reads each chunk once, too. Those would fill the cache for good, so a chunk goes when it has been idle for a while.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 const BYTES_MAX: usize = 64 << 20;
@@ -53,7 +50,7 @@ impl RecentChunks {
     }
 
     fn chunks(&self) -> MutexGuard<'_, VecDeque<Chunk>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

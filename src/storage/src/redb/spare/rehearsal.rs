@@ -1,13 +1,10 @@
 //! Rehearses a start on the store's file, without changing the file. That shows whether the store opens, and which blocks it needs.
 
-use std::{
-    fs::File,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fs::File, io, sync::Arc};
 
 use ::redb::{BackendError, Database, ReadableDatabase, ReadableTable, StorageBackend};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{BLOCK_BYTES, BLOCKS_MAX, Blocks, locate, read_block};
 use crate::{
@@ -50,7 +47,7 @@ pub(super) fn rehearse(
     catch_damage(DOING, || {
         let database = start(settings, backend.clone(), depth).map_err(failed(DOING))?;
         // Without its overlay, redb skips the commit with which it closes.
-        let overlay = backend.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let overlay = backend.0.lock().take();
         drop(database);
         Ok(overlay.and_then(|overlay| overlay.read))
     })
@@ -128,7 +125,7 @@ struct Backend(Arc<Mutex<Option<Overlay>>>);
 
 impl Backend {
     fn with_overlay<T>(&self, work: impl FnOnce(&mut Overlay) -> io::Result<T>) -> Result<T, BackendError> {
-        let mut overlay = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overlay = self.0.lock();
         let result = match overlay.as_mut() {
             Some(overlay) => work(overlay),
             None => Err(io::Error::other("the rehearsal is over")),
