@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use watertable::client::{
     Client, Consumed, ConsumedBatch, Consumer, ConsumerPhase, ConsumerStart, Consumption, EventName, Kind,

@@ -13,7 +13,7 @@ import grpc
 import pytest
 from conftest import AGENTS
 from harness.closed import until
-from harness.nodes import ROOT, Node, reserve_port
+from harness.nodes import ROOT, Node, reserve_port, reserve_ports
 from harness.served import PROGRAM, run
 from test_process import assert_in_order, members
 from test_scenarios import PROCESS, create, fill, item
@@ -70,6 +70,23 @@ def outlast(cluster, start, address, outage):
 def test_clients_outlast_the_only_node_that_they_were_given(cluster, start, outage):
     node = cluster.nodes[2]
     outlast(cluster, start, node.address, outage(node))
+
+
+def test_clients_stay_with_their_cluster_when_another_takes_one_of_its_addresses(start_plain, tmp_path):
+    def count(node):
+        return len(run("export", "orders", "--endpoint", node.address).splitlines())
+
+    first, second = reserve_ports(2)
+    with Node(PROGRAM, tmp_path / "own", port=first) as own:
+        run("table", "create", "orders", "--key", "id:S", "--endpoint", own.address)
+        agents = [start_plain(language, [own.address, f"127.0.0.1:{second}"]) for language in AGENTS]
+        for agent in agents:
+            agent("put", table="orders", item=item(agent.language))
+    with Node(PROGRAM, tmp_path / "other", port=first) as other, Node(PROGRAM, tmp_path / "own", port=second) as own:
+        run("table", "create", "orders", "--key", "id:S", "--endpoint", other.address)
+        for agent in agents:
+            agent("put", table="orders", item=item(f"{agent.language} again"))
+        assert [count(own), count(other)] == [2 * len(agents), 0]
 
 
 def test_clients_that_have_left_their_cluster_do_not_trust_the_addresses_that_it_named(start_plain, tmp_path):

@@ -159,34 +159,3 @@ def test_transactions_end_with_an_error_at_the_last_records_of_a_deleted_table(a
     agent("drop", **table)
     assert agent.error("process", **table, **PROCESS | {"transactions": True, "totals": totals["table"]}) == "Rejected"
     assert sorted(handled(agent("process", **table, **PROCESS)["calls"])) == list(range(10))
-
-
-@pytest.fixture
-def old_node():
-    """The address of a server that answers as a node of 0.4 does: its `opened` names no delivery."""
-
-    def consume(requests, _):
-        yield b"\x0a\x00"
-        list(requests)
-
-    handlers = {"Consume": grpc.stream_stream_rpc_method_handler(consume)}
-    server = grpc.server(
-        ThreadPoolExecutor(4), [grpc.method_handlers_generic_handler("watertable.v1.Consumers", handlers)]
-    )
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    yield f"127.0.0.1:{port}"
-    server.stop(None).wait()
-
-
-def test_a_node_of_an_older_version_is_passed_over(start_plain, old_node, tmp_path):
-    with Served(tmp_path, "--memory") as node:
-        writer = start_plain("rust", [node.address])
-        for language in AGENTS:
-            table = create(writer, stream=True)
-            fill(writer, table, 3, keys=1)
-            mixed = start_plain(language, [old_node, node.address])
-            assert handled(mixed("process", **table, **PROCESS)["calls"]) == [0, 1, 2]
-            alone = start_plain(language, [old_node])
-            alone.send("process", **table, **PROCESS)
-            assert "upgrade the cluster" in alone.receive()["message"]

@@ -65,21 +65,6 @@ def proxy(node, intercept):
 
 
 @pytest.fixture
-def older_node(plain_node):
-    """Drops the vector indexes of CreateTable, as a node of version 0.4 does."""
-
-    def intercept(method, request, forward):
-        if method != "CreateTable":
-            return forward(request)
-        message = tables_pb2.CreateTableRequest.FromString(request)
-        message.ClearField("vector_indexes")
-        return forward(message.SerializeToString())
-
-    with proxy(plain_node, intercept) as address:
-        yield address
-
-
-@pytest.fixture
 def stalled_node(plain_node):
     """Describes all vector indexes as being created. A real build ends too soon for a timeout to be certain."""
 
@@ -242,15 +227,6 @@ def test_invalid_searches_and_definitions_are_rejected(agent):
 
 
 @each_client
-def test_a_table_that_an_older_node_creates_without_its_indexes_is_an_error(start_plain, language, older_node):
-    agent = start_plain(language, [older_node])
-    create(agent)
-    agent.send("create", table=f"older-{language}", key="id:S", partitions=1, vector_indexes=[index()])
-    response = agent.receive()
-    assert response.get("error") == "Unknown"
-    assert f"table older-{language} is created, but without its vector indexes" in response["message"]
-
-
 def test_python_takes_any_sequence_of_numbers(plain_node):
     floats = numpy.array([3, 4], dtype=numpy.float32)
     vectors = [(3, 4), [Decimal(3), 4.0], array.array("f", [3, 4]), floats, list(floats), numpy.array([3, 4])]

@@ -10,9 +10,8 @@ mod nodes;
 mod requests;
 mod texts;
 
-
-use parking_lot::Mutex;
 use counting::Peak;
+use parking_lot::Mutex;
 use watertable::{
     access::Policy,
     delivery::Filter,

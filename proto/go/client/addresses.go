@@ -32,12 +32,6 @@ func contains(all []string, wanted string) bool {
 	return false
 }
 
-func (a *addresses) count() int {
-	a.mutex.Lock()
-	defer a.mutex.Unlock()
-	return len(a.queue)
-}
-
 func (a *addresses) inUse() string {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()

@@ -34,12 +34,8 @@ type Writer struct {
 }
 
 func changeOf(record *v1.Record) Change {
-	committed := record.CommittedMs
-	if committed == 0 {
-		committed = record.CreatedMs // the node is of an older version
-	}
 	return Change{
-		Committed: time.UnixMilli(int64(committed)),
+		Committed: time.UnixMilli(int64(record.CommittedMs)),
 		Event:     strings.TrimPrefix(record.EventName.String(), "EVENT_NAME_"), ID: record.EventId, SequenceNumber: record.SequenceNumber,
 		Key: decode(record.Keys), New: decode(record.NewImage), Old: decode(record.OldImage),
 		Time: time.UnixMilli(int64(record.CreatedMs)), IsExpiry: record.IsExpiry, TransactionID: record.Transaction.GetId(),

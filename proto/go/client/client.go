@@ -87,18 +87,10 @@ func (c *Client) CreateTable(ctx context.Context, name string, new NewTable) (*T
 	if new.Stream != "" {
 		request.Stream = new.Stream.message()
 	}
-	created := &v1.CreateTableResponse{}
-	if err := c.nodes.call(ctx, "Tables/CreateTable", request, created, write, nil); err != nil {
+	if err := c.nodes.call(ctx, "Tables/CreateTable", request, &v1.CreateTableResponse{}, write, nil); err != nil {
 		return nil, err
 	}
 	table := c.Table(name)
-	// An older node ignores these fields.
-	if new.RecordWriters && !created.Table.GetRecordWriters() {
-		return table, &Error{Kind: ErrUnknown, Message: "table " + name + " is created, but records no writers: that needs Watertable 0.5 or later"}
-	}
-	if len(created.Table.GetVectorIndexes()) < len(vectorIndexes) {
-		return table, &Error{Kind: ErrUnknown, Message: "table " + name + " is created, but without its vector indexes: they need Watertable 0.5 or later"}
-	}
 	return table, table.awaitActive(ctx)
 }
 

@@ -44,15 +44,11 @@ func batchOf(message *v1.ConsumedBatch, call *pulledCall) *Batch {
 	if resolved := message.GetResolved(); resolved != nil {
 		return &Batch{Resolved: time.UnixMilli(int64(resolved.TimeMillis)), Position: message.GetPosition(), Attempt: 1}
 	}
-	batch := &Batch{
+	return &Batch{
 		Changes: each(message.Records, changeOf), Copied: each(message.Copied, decode), HasGap: message.Gap,
 		Position: message.GetPosition(), ShardID: message.ShardId, Attempt: int(message.Attempt),
 		token: message.GetAcknowledgement(), number: message.Batch, call: call, WasRecovered: message.Recovered,
 	}
-	if batch.Attempt == 0 {
-		batch.Attempt = 1 // the node is of version 0.4
-	}
-	return batch
 }
 
 func sizeOf(message *v1.ConsumedBatch) int { return len(message.Records) + len(message.Copied) }
@@ -72,7 +68,6 @@ func (b *Batch) settle(isCommitted bool) {
 // pulledCall is one call of a consumer, and the credit that its unacknowledged batches hold. Any goroutine may acknowledge.
 type pulledCall struct {
 	*memberCall
-	isPulled  bool // nodes of version 0.4 push their batches
 	isPulling bool
 
 	mutex sync.Mutex
@@ -80,7 +75,7 @@ type pulledCall struct {
 }
 
 func (c *pulledCall) pull() {
-	if c.isPulled && !c.isPulling {
+	if !c.isPulling {
 		c.isPulling = true
 		sendPull(c.memberCall, 1)
 	}
@@ -143,8 +138,7 @@ func (c *Consumer) read(wait context.Context) error {
 	answer, err := c.member.read(wait)
 	switch response := answer.GetResponse().(type) {
 	case *v1.ConsumeResponse_Opened:
-		isPulled := response.Opened.Delivery == v1.ConsumerDelivery_CONSUMER_DELIVERY_PULL
-		c.call = &pulledCall{memberCall: c.member.stream.call, isPulled: isPulled, held: map[string]map[uint64]int{}}
+		c.call = &pulledCall{memberCall: c.member.stream.call, held: map[string]map[uint64]int{}}
 		c.arrived = nil
 	case *v1.ConsumeResponse_Batch:
 		c.call.onBatch(response.Batch)

@@ -11,13 +11,9 @@ import (
 	"log"
 	"runtime/debug"
 	"sync"
-	"time"
 
 	v1 "watertable/v1"
 )
-
-// The pause before the nodes are tried again, if all are too old.
-const oldNodePause = time.Second
 
 // A transaction has at most 100 actions: one for each change, and the acknowledgement.
 const transactionCredit = 99
@@ -80,7 +76,6 @@ type processor struct {
 	stop      context.CancelFunc
 	running   sync.WaitGroup
 	hasJoined bool
-	oldNodes  int // how many nodes in a row were too old
 
 	failing sync.Once
 	err     error // what has ended the loop
@@ -139,7 +134,7 @@ func (p *processor) dispatch() error {
 		case err != nil:
 			err = p.onOutage(err)
 		case answer.GetOpened() != nil:
-			err = p.onOpened(answer.GetOpened())
+			p.onOpened()
 		case message != nil:
 			err = p.start(message)
 		}
@@ -158,33 +153,11 @@ func (p *processor) onOutage(err error) error {
 	return nil
 }
 
-func (p *processor) onOpened(opened *v1.ConsumerOpened) error {
-	if opened.Delivery != v1.ConsumerDelivery_CONSUMER_DELIVERY_SEQUENTIAL {
-		return p.onOldNode()
-	}
+func (p *processor) onOpened() {
 	p.hasJoined = true
-	p.oldNodes = 0
 	// Handlers of an earlier call may still be running, and the node could send their shards again.
 	p.running.Wait()
 	sendPull(p.member.stream.call, p.how.Workers)
-	return nil
-}
-
-// onOldNode leaves the node. During an upgrade, another one may be new enough.
-func (p *processor) onOldNode() error {
-	known := p.client.nodes.addresses
-	known.leave(p.member.stream.call.address)
-	p.member.stream.cancel()
-	p.oldNodes++
-	if p.oldNodes < known.count() {
-		return nil
-	}
-	p.oldNodes = 0
-	err := p.onOutage(&Error{Kind: ErrUnavailable, Message: "Process needs a node of Watertable 0.5 or later: upgrade the cluster"})
-	if err == nil {
-		time.Sleep(oldNodePause)
-	}
-	return err
 }
 
 func (p *processor) start(message *v1.ConsumedBatch) error {

@@ -1,7 +1,6 @@
 """Keeps a client with one cluster: the first that answers it."""
 
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import grpc
@@ -49,9 +48,8 @@ class Binding:
 
 
 class Binder(grpc.UnaryUnaryClientInterceptor):
-    """Names the cluster in the calls to one address, and reads it from their answers.
-
-    Streams must use `metadata` and `answers`: a callback would keep a stream open that its reader has dropped."""
+    """Names the cluster in the calls to one address, and reads it from their answers. Streams are left alone: a
+    callback would keep one open that its reader has dropped."""
 
     def __init__(self, address: str, binding: Binding) -> None:
         self._address = address
@@ -60,15 +58,6 @@ class Binder(grpc.UnaryUnaryClientInterceptor):
     def metadata(self) -> list[tuple[str, str]]:
         cluster = self._binding.cluster
         return [(_HEADER, cluster)] if cluster else []
-
-    def answers(self, call: Any) -> Iterator[Any]:
-        """The answers of a stream. Raises OtherCluster if a node of another cluster has taken the call."""
-        self._check(call)
-        try:
-            yield from call
-        except grpc.RpcError:
-            self._admits(call.trailing_metadata())  # a refusal has only trailers
-            raise
 
     def _check(self, call: grpc.Call) -> None:
         if not self._admits(call.initial_metadata()):

@@ -170,6 +170,17 @@ def handlers(_):
     return {"WATERTABLE_HANDLERS": to_json(command), "WATERTABLE_AGENTS": "{}"}
 
 
+def stubs(_):
+    folder = TESTS / "grpc" / "stubs"
+    commands = {
+        "python": [tools.python_with_client(), folder / "tables.py"],
+        "typescript": tools.node_program(folder / "tables.mjs"),
+    }
+    if tools.has_go():
+        commands["go"] = tools.go_program(folder / "tables.go")
+    return {"WATERTABLE_STUBS": to_json(commands), "WATERTABLE_AGENTS": "{}"}
+
+
 def grpc_pytest(name, variables, *inputs, requirements=()):
     """`requirements`: suites whose packages the tests need, too. The agents run without them."""
 
@@ -178,17 +189,6 @@ def grpc_pytest(name, variables, *inputs, requirements=()):
 
     all_inputs = ("tests/grpc", "proto", *inputs)
     return Unit(f"grpc/{name}", with_variables(prepare, variables), all_inputs, tags=(WAITS, EXAMPLES))
-
-
-def grpc_story(name, tags=()):
-    def prepare(_):
-        folder = TESTS / "grpc" / "echo"
-        commands = [[tools.python_with_client(), folder / "echo.py"], tools.node_program(folder / "echo.mjs")]
-        if tools.has_go():
-            commands.append(tools.go_program(folder / "echo.go"))
-        return script(tools.python(), f"grpc/{name}.py", *map(to_json, commands))
-
-    return Unit(f"grpc/{name}", prepare, ("tests/grpc", "proto"), tags=tags)
 
 
 def grpc():
@@ -204,9 +204,7 @@ def grpc():
         grpc_pytest("vectors", agents, "tests/vectors/requirements.txt", requirements=["vectors"]),
         grpc_pytest("recovery", agents),
         grpc_pytest("examples", applications, "docs/examples"),
-        grpc_story("failover"),
-        grpc_story("two_clusters"),
-        grpc_story("unanswered", tags=(WAITS,)),
+        grpc_pytest("stubs", stubs),
     ]
 
 

@@ -19,9 +19,6 @@ class Addresses:
         self._discovery_due = 0.0
         self._lock = threading.RLock()
 
-    def __len__(self) -> int:
-        return len(self._queue)
-
     @property
     def is_discovery_due(self) -> bool:
         return self._discovery_due <= time.monotonic()

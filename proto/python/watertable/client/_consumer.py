@@ -19,17 +19,15 @@ def _size_of(batch: consumers.ConsumedBatch) -> int:
 class _Call:
     """One call of a consumer, and the credit that its unacknowledged batches hold. Any thread may acknowledge."""
 
-    def __init__(self, stream: Stream, is_pulled: bool) -> None:
+    def __init__(self, stream: Stream) -> None:
         self.stream = stream
-        # Nodes of version 0.4 push their batches.
-        self._is_pulled = is_pulled
         self._is_pulling = False
         # By shard and number.
         self._held: dict[str, dict[int, int]] = {}
         self._lock = threading.RLock()
 
     def pull(self) -> None:
-        if self._is_pulled and not self._is_pulling:
+        if not self._is_pulling:
             self._is_pulling = True
             send(self.stream, pull=1)
 
@@ -104,7 +102,7 @@ class Consumer:
 
     def _on_message(self, response: consumers.ConsumeResponse) -> None:
         if response.HasField("opened") and (stream := self._member.stream):
-            self._call = _Call(stream, response.opened.delivery == consumers.CONSUMER_DELIVERY_PULL)
+            self._call = _Call(stream)
         elif response.HasField("batch") and self._call:
             self._call.on_batch(response.batch)
             self._arrived.append(response.batch)

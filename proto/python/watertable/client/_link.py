@@ -67,11 +67,6 @@ class Link:
             self._failures = 0
             raise failure.error(is_in_doubt=False)
 
-    def leave_node(self) -> None:
-        """Ends the call, and has the next one opened at another node."""
-        self._nodes.leave(self._address)
-        self.cancel()
-
     def cancel(self) -> None:
         stream, self.stream = self.stream, None
         if stream:

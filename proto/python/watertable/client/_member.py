@@ -122,10 +122,6 @@ class Member:
         """Leaves at once. The next read joins again."""
         self._link.cancel()
 
-    def leave_node(self) -> None:
-        """Like `cancel`, and the next read joins at another node."""
-        self._link.leave_node()
-
     async def close(self) -> None:
         """Leaves, once the node has the acknowledgements."""
         self.is_over = True

@@ -1,8 +1,5 @@
 """Chooses a node for each call, signs it, and repeats it."""
 
-import functools
-import hashlib
-import hmac
 import itertools
 import re
 import time
@@ -13,6 +10,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from .._binding import Binding
+from .._signing import signature
 from ..v1 import tables_pb2 as tables
 from . import errors
 from ._addresses import Addresses
@@ -34,21 +32,6 @@ _TIMEOUT_SECONDS_MAX = 150
 _ROUTES_SECONDS = 10
 # How long a leader has to show that it can be reached from here, and how long it is avoided otherwise.
 _PROBE_SECONDS, _AVOIDED_SECONDS = 1, 30
-
-
-@functools.lru_cache(256)
-def _signature(access_key: str, address: str, path: str, second: int) -> tuple[tuple[str, str], ...]:
-    """AWS's Signature Version 4."""
-    id, secret = access_key.split(":", 1)
-    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(second))
-    scope = f"{date[:8]}/any/watertable/aws4_request"
-    canonical = f"POST\n{path}\n\nhost:{address}\nx-amz-date:{date}\n\nhost;x-amz-date\nUNSIGNED-PAYLOAD"
-    last = f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
-    digest = f"AWS4{secret}".encode()
-    for text in [*scope.split("/"), last]:
-        digest = hmac.digest(digest, text.encode(), "sha256")
-    signed = f"AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders=host;x-amz-date, Signature={digest.hex()}"
-    return ("x-amz-date", date), ("authorization", signed)
 
 
 def _trace_metadata(traceparent: str | None) -> list[tuple[str, str]]:
@@ -100,10 +83,6 @@ class Nodes:
             self._addresses.current = address
         return address
 
-    @property
-    def address_count(self) -> int:
-        return len(self._addresses)
-
     def leave(self, address: str) -> None:
         """Has the next call choose another node, if this is the one in use."""
         if address == self._addresses.current:
@@ -115,7 +94,7 @@ class Nodes:
         return self.judge(address, reply) is None
 
     def _metadata(self, address: str, path: str) -> list[tuple[str, str]]:
-        signed = _signature(self._access_key, address, path, int(time.time())) if self._access_key else ()
+        signed = signature(self._access_key, address, path, int(time.time())) if self._access_key else ()
         metadata = [*signed]
         if cluster := self._binding.cluster:
             metadata.append((_CLUSTER, cluster))

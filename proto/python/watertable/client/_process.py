@@ -26,8 +26,6 @@ ErrorHandler = Callable[[Exception, Batch], Decision | Awaitable[Decision]]
 _LOG = logging.getLogger("watertable")
 # How often the loop looks whether it should stop. A signal handler cannot safely wake a thread that waits for a lock.
 _STOP_SECONDS = 0.1
-# The pause before the nodes are tried again, if all are too old.
-_OLD_NODE_SECONDS = 1
 
 
 def default_credit(has_transactions: bool) -> int:
@@ -69,7 +67,6 @@ class Processor:
         self._member = Member(nodes, request, skips_gaps)
         self._workers = nodes.transport.workers(work.workers)
         self._has_joined = False
-        self._old_nodes = 0
         self._is_ending = False
         # What a worker has met that ends the loop.
         self._error: BaseException | None = None
@@ -115,7 +112,7 @@ class Processor:
                 return
             assert stream, "a message has come from it"
             if response.HasField("opened"):
-                await self._on_opened(response.opened, stream)
+                await self._on_opened(stream)
             elif gap := self._member.gap_error(response.batch):
                 raise gap
             elif response.batch.idle:
@@ -128,23 +125,11 @@ class Processor:
             raise error
         _LOG.warning("consumer %s: the cluster is unavailable; retrying: %s", self._request.name, error)
 
-    async def _on_opened(self, opened: consumers.ConsumerOpened, stream: Stream) -> None:
-        if opened.delivery != consumers.CONSUMER_DELIVERY_SEQUENTIAL:
-            return await self._on_old_node()
+    async def _on_opened(self, stream: Stream) -> None:
         self._has_joined = True
-        self._old_nodes = 0
         # Handlers of an earlier call may still be running, and the node could send their shards again.
         await self._workers.wait()
         send(stream, pull=self._work.workers)
-
-    async def _on_old_node(self) -> None:
-        """During an upgrade, another node may be new enough."""
-        self._member.leave_node()
-        self._old_nodes += 1
-        if self._old_nodes >= self._nodes.address_count:
-            self._old_nodes = 0
-            self._on_outage(errors.Unavailable("process needs a node of Watertable 0.5 or later: upgrade the cluster"))
-            await self._nodes.transport.sleep(_OLD_NODE_SECONDS)
 
     async def _work_on(self, batch: WatchedBatch, stream: Stream) -> None:
         try:

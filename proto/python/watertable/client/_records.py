@@ -271,7 +271,7 @@ class Change:
             id=record.event_id,
             sequence_number=record.sequence_number,
             time=time_of(record.created_ms),
-            committed=time_of(record.committed_ms or record.created_ms),
+            committed=time_of(record.committed_ms),
             is_expiry=record.is_expiry,
             transaction_id=record.transaction.id or None,
             writer=Writer.of(record.writer) if record.HasField("writer") else None,

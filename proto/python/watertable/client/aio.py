@@ -76,14 +76,7 @@ class Client:
             record_writers=record_writers,
             vector_indexes=[index.message() for index in vector_indexes],
         )
-        answer = await self._nodes.call("Tables/CreateTable", request, tables.CreateTableResponse, Intent.WRITE)
-        # An older node ignores these fields.
-        if record_writers and not answer.table.record_writers:
-            raise errors.Unknown(f"table {name} is created, but records no writers: that needs Watertable 0.5 or later")
-        if len(answer.table.vector_indexes) < len(request.vector_indexes):
-            raise errors.Unknown(
-                f"table {name} is created, but without its vector indexes: they need Watertable 0.5 or later"
-            )
+        await self._nodes.call("Tables/CreateTable", request, tables.CreateTableResponse, Intent.WRITE)
         table = self.table(name)
         await table._await_active()
         return table

@@ -17,9 +17,6 @@ export class Addresses {
         this.#queue = [...this.seeds.slice(1), this.seeds[0]];
     }
 
-    get count(): number {
-        return this.#queue.length;
-    }
 
     get isDiscoveryDue(): boolean {
         return this.#discoveryDue <= performance.now();

@@ -66,18 +66,7 @@ export class Client {
             recordWriters,
             vectorIndexes: vectorIndexes?.map(vectorIndexMessage),
         };
-        const created = await this.#nodes.call("Tables", tables.createTable, request, "write");
-        // An older node ignores these fields.
-        if (recordWriters && !created.table?.recordWriters) {
-            throw new Unknown(
-                `table ${tableName} is created, but records no writers: that needs Watertable 0.5 or later`,
-            );
-        }
-        if (vectorIndexes?.length && !created.table?.vectorIndexes.length) {
-            throw new Unknown(
-                `table ${tableName} is created, but without its vector indexes: they need Watertable 0.5 or later`,
-            );
-        }
+        await this.#nodes.call("Tables", tables.createTable, request, "write");
         const table = this.table<T>(tableName);
         await table.awaitActive();
         return table;

@@ -14,14 +14,10 @@ class PulledCall {
     /** By shard and number. */
     readonly #held = new Map<string, Map<bigint, number>>();
 
-    /** `isPulled`: nodes of version 0.4 push their batches instead. */
-    constructor(
-        readonly call: Call,
-        private readonly isPulled: boolean,
-    ) {}
+    constructor(readonly call: Call) {}
 
     pull(): void {
-        if (this.isPulled && !this.#isPulling) send(this.call, { pull: 1 });
+        if (!this.#isPulling) send(this.call, { pull: 1 });
         this.#isPulling = true;
     }
 
@@ -124,7 +120,7 @@ export class Consumer<T = Item> implements AsyncIterableIterator<Batch<T>> {
     #onMessage({ opened, batch, revoked }: ConsumeResponse): void {
         const { call } = this.#member;
         if (opened && call) {
-            this.#pulled = new PulledCall(call, opened.delivery === ConsumerDelivery.CONSUMER_DELIVERY_PULL);
+            this.#pulled = new PulledCall(call);
             this.#arrived = [];
         } else if (batch) {
             this.#pulled?.onBatch(batch);

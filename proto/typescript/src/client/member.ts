@@ -132,11 +132,6 @@ export class Member {
         this.#link.cancel();
     }
 
-    /** Like `cancel`, and the next read joins at another node. */
-    leaveNode(): void {
-        if (this.call) this.#nodes.leave(this.call.address);
-        this.#link.cancel();
-    }
 
     /** Leaves, once the node has the acknowledgements. */
     async close(): Promise<void> {

@@ -1,10 +1,11 @@
 // Chooses a node for each call, signs it, and repeats it.
 
-import { createHash, createHmac, randomUUID } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as grpc from "@grpc/grpc-js";
 
 import { Binding, HEADER } from "../binding.js";
+import { signature, signingDate } from "../signing.js";
 import { type Security, withoutTls, withTls } from "../tls.js";
 import type { Item } from "../watertable/v1/items.js";
 import { DescribeTableRequest, DescribeTableResponse } from "../watertable/v1/tables.js";
@@ -73,17 +74,6 @@ export function serialize<Message, Partial>(codec: Codec<Message, Partial>, mess
     return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-/** AWS's Signature Version 4. */
-function signature(accessKey: string, address: string, path: string, date: string): string {
-    const [id, secret] = accessKey.split(/:(.*)/);
-    const scope = `${date.slice(0, 8)}/any/watertable/aws4_request`;
-    const canonical = `POST\n${path}\n\nhost:${address}\nx-amz-date:${date}\n\nhost;x-amz-date\nUNSIGNED-PAYLOAD`;
-    const last = `AWS4-HMAC-SHA256\n${date}\n${scope}\n${createHash("sha256").update(canonical).digest("hex")}`;
-    let digest: Buffer = Buffer.from(`AWS4${secret}`);
-    for (const text of [...scope.split("/"), last]) digest = createHmac("sha256", digest).update(text).digest();
-    return `AWS4-HMAC-SHA256 Credential=${id}/${scope}, SignedHeaders=host;x-amz-date, Signature=${digest.toString("hex")}`;
-}
-
 function traceMetadata(traceparent: string | undefined): [string, string][] {
     const isSendable = typeof traceparent === "string" && SENDABLE_TRACEPARENT.test(traceparent);
     return isSendable ? [["traceparent", traceparent]] : [];
@@ -137,9 +127,6 @@ export class Nodes {
         return addresses.current;
     }
 
-    get addressCount(): number {
-        return this.#addresses.count;
-    }
 
     /** Has the next call choose another node, if this is the one in use. */
     leave(address: string): void {
@@ -192,7 +179,7 @@ export class Nodes {
         if (!this.#accessKey) return metadata;
         const second = Math.floor(Date.now() / 1000);
         if (second !== this.#signed.second) {
-            const date = new Date(second * 1000).toISOString().replace(/[-:]|\.\d+/g, "");
+            const date = signingDate(new Date(second * 1000));
             this.#signed = { second, date, signatures: new Map() };
         }
         const { date, signatures } = this.#signed;

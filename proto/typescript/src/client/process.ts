@@ -15,8 +15,6 @@ import { commitAcknowledging, Transaction } from "./transaction.js";
 import { watchCopied, whyUnfinished } from "./unfinished.js";
 import type { Item } from "./values.js";
 
-/** The pause before the nodes are tried again, if all are too old. */
-const OLD_NODE_MILLIS = 1000;
 
 /** It may be async. With `transactions`, it returns a `Transaction`, or nothing if there is nothing to write. */
 export type Handler<T = Item> = (batch: Batch<T>) => unknown;
@@ -49,7 +47,6 @@ export class Processor<T> {
     readonly #errors: unknown[] = [];
     #hasJoined = false;
     #hasCaughtUp = false;
-    #oldNodes = 0;
 
     constructor(
         private readonly nodes: Nodes,
@@ -104,7 +101,7 @@ export class Processor<T> {
             if (gap) throw gap;
             this.#hasCaughtUp = response.batch?.idle ?? false;
             if (this.#hasCaughtUp) return;
-            if (response.opened) await this.#onOpened(response.opened, call);
+            if (response.opened) await this.#onOpened(call);
             if (response.batch) this.#start(response.batch, call);
         }
     }
@@ -116,24 +113,13 @@ export class Processor<T> {
         return "retry";
     }
 
-    async #onOpened(opened: ConsumerOpened, call: Call): Promise<void> {
-        if (opened.delivery !== ConsumerDelivery.CONSUMER_DELIVERY_SEQUENTIAL) return this.#onOldNode();
+    async #onOpened(call: Call): Promise<void> {
         this.#hasJoined = true;
-        this.#oldNodes = 0;
         // Handlers of an earlier call may still be running, and the node could send their shards again.
         await Promise.all(this.#running);
         send(call, { pull: this.#workers });
     }
 
-    /** During an upgrade, another node may be new enough. */
-    async #onOldNode(): Promise<void> {
-        this.member.leaveNode();
-        this.#oldNodes += 1;
-        if (this.#oldNodes < this.nodes.addressCount) return;
-        this.#oldNodes = 0;
-        this.#onOutage(new Unavailable("process needs a node of Watertable 0.5 or later: upgrade the cluster"));
-        await sleep(OLD_NODE_MILLIS);
-    }
 
     #start(message: ConsumedBatch, call: Call): void {
         const work = this.#workOn(message, call)

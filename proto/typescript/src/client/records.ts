@@ -236,7 +236,7 @@ export function changeOf<T>(record: ChangeMessage): Change<T> {
         id: record.eventId,
         sequenceNumber: record.sequenceNumber,
         time: new Date(Number(record.createdMs)),
-        committed: new Date(Number(record.committedMs || record.createdMs)),
+        committed: new Date(Number(record.committedMs)),
         isExpiry: record.isExpiry,
         transactionId: record.transaction?.id,
         writer: record.writer,

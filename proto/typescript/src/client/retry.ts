@@ -23,7 +23,7 @@ const REJECTIONS = [
     status.UNIMPLEMENTED,
 ];
 /** gRPC has no code for a call that has never left. */
-export const UNSENT = /^(No connection established|Name resolution failed|Channel closed before call started)/;
+const UNSENT = /^(No connection established|Name resolution failed|Channel closed before call started)/;
 const KINDS: Record<string, typeof Rejected | undefined> = {
     ConditionalCheckFailedException: ConditionFailed,
     ResourceNotFoundException: NotFound,
