@@ -174,14 +174,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not get on with what it has logged"
       - alert: WatertableTriggerBehind
-        expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 15 * 60 * 1000
+        expr: max by (trigger, table) (watertable_trigger_lag_seconds) > 15 * 60
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is a quarter of an hour behind"
           description: "`watertable trigger logs {{ $labels.trigger }}` says what its function answers, unless it is paused."
       - alert: WatertableTriggerAtRisk
-        expr: max by (trigger, table) (watertable_trigger_lag_milliseconds) > 12 * 60 * 60 * 1000
+        expr: max by (trigger, table) (watertable_trigger_lag_seconds) > 12 * 60 * 60
         labels: { severity: critical }
         annotations:
           summary: "trigger {{ $labels.trigger }} of {{ $labels.table }} is half a day behind"
@@ -207,7 +207,7 @@ groups:
           summary: "trigger {{ $labels.trigger }} gets no changes: its table {{ $labels.table }} is deleted"
           description: "A new table of that name does not feed it. Create the trigger again, or delete it."
       - alert: WatertableConsumerAtRisk
-        expr: max by (consumer, table) (watertable_consumer_lag_milliseconds) > 12 * 60 * 60 * 1000
+        expr: max by (consumer, table) (watertable_consumer_lag_seconds) > 12 * 60 * 60
         labels: { severity: critical }
         annotations:
           summary: "consumer {{ $labels.consumer }} of {{ $labels.table }} is half a day behind"

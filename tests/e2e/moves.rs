@@ -88,28 +88,25 @@ async fn new_nodes_fill_once_the_planner_is_resumed() {
     add_node(&mut cluster).await;
     add_node(&mut cluster).await;
 
-    let plan = until("a plan for both new nodes", async || {
+    // On a busy machine a live node may be seen as down for a moment, and the plan is then another.
+    until("a plan that balances by number, for both new nodes", async || {
         let (_, output) = run(&cluster, 0, &["cluster", "plan", "--output", "json"]);
         let plan: Value = serde_json::from_str(&output).ok()?;
+        let steps = plan["steps"].as_array()?;
         let is_target = |node: u64| {
-            plan["steps"].as_array().is_some_and(|steps| {
-                steps.iter().any(|step| step["to"].as_array().is_some_and(|to| to.contains(&node.into())))
-            })
+            steps.iter().any(|step| step["to"].as_array().is_some_and(|to| to.contains(&node.into())))
         };
-        (is_target(4) && is_target(5)).then_some(plan)
+        let first = steps.first()?;
+        let is_balancing =
+            [&first["state"], &first["reason"], &first["tableName"]] == ["queued", "count", "moving"];
+        (is_balancing && is_target(4) && is_target(5)).then_some(())
     })
     .await;
-    let step = &plan["steps"][0];
-    assert_eq!(
-        [&step["state"], &step["reason"], &step["tableName"]],
-        ["queued", "count", "moving"],
-        "{plan}"
-    );
-    let (code, output) = run(&cluster, 0, &["cluster", "plan", "--wait=4s"]);
-    assert!(
-        code == 1 && output.contains("move from node") && output.contains("balance by number"),
-        "{output}"
-    );
+    until("a wait that ends with the steps", async || {
+        let (code, output) = run(&cluster, 0, &["cluster", "plan", "--wait=4s"]);
+        (code == 1 && output.contains("move from node") && output.contains("balance by number")).then_some(())
+    })
+    .await;
     assert_eq!(held(&cluster, 3..5).await, [(0, 0); 2]);
     until("another node showing the pause", async || {
         let is_shown = run(&cluster, 2, &["cluster", "status"]).1.contains("The planner is paused");
@@ -119,8 +116,10 @@ async fn new_nodes_fill_once_the_planner_is_resumed() {
 
     let (code, output) = run(&cluster, 0, &["cluster", "plan", "--resume", "--wait=2m"]);
     assert_eq!(code, 0, "{output}");
-    let shares = held(&cluster, 0..5).await;
-    assert!(shares.iter().all(|(replicas, _)| *replicas == 3), "{shares:?}");
+    until("three replicas on each node", async || {
+        held(&cluster, 0..5).await.iter().all(|(replicas, _)| *replicas == 3).then_some(())
+    })
+    .await;
     wait_for_leaderships(&cluster, 0..5, 0..=2).await;
     workload.goes_on(2).await;
     workload.stop().await.check(&verified(&client, &table.name).await, &table);

@@ -158,6 +158,22 @@ async fn three_nodes_of_every_older_release_are_upgraded() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_member_that_stays_down_does_not_hold_up_the_upgrade_of_any_older_release() {
+    for release in older_releases_since((0, 1)) {
+        let recording: Recording = read_json(&release.join("cluster.json"));
+        let mut nodes = recording.unpack(&release.join("cluster.tar.gz"), &Program::present()).await;
+        nodes.configure();
+        nodes.cluster.nodes[..2].iter_mut().for_each(|node| node.start(&[]));
+        let create = "table create upgraded --key id:S --stream NEW_IMAGE --record-writers";
+        until("a table with a feature of 0.5", async || nodes.run(create).status.success().then_some(()))
+            .await;
+        nodes.cluster.nodes[2].start(&[]);
+        nodes.wait_until_level().await;
+    }
+}
+
 /// In 0.2's cluster, the first node is the preferred leader of too many partitions.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]

@@ -5,12 +5,11 @@ import os
 import pathlib
 import shutil
 import subprocess
-import tomllib
 
 from harness.nodes import ROOT
 
 # The commit of each release, oldest first.
-RELEASES = {"0.2": "999931f", "0.3": "a373449", "0.4": "b4cc58f5", "0.5": "48fddbbc"}
+RELEASES = {"0.3": "a373449", "0.4": "b4cc58f5", "0.5": "48fddbbc"}
 LATEST_RELEASE = list(RELEASES)[-1]
 
 
@@ -30,14 +29,6 @@ class Program:
         self.version = words[1]
 
 
-def refuse_version_0_1(version, what):
-    if version.startswith("0.1."):
-        raise UsageError(
-            f"{what} is version {version}, whose nodes cannot run in one cluster with later ones: "
-            "a rolling upgrade needs version 0.2 or later (see docs/upgrades.md)"
-        )
-
-
 def git(*arguments):
     return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=True).stdout
 
@@ -49,11 +40,6 @@ def build_release(release):
         name = git("rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").decode().strip()
     except subprocess.CalledProcessError as error:
         raise UsageError(f"this clone has no commit {commit}; if it is shallow, run `git fetch --unshallow`") from error
-    try:
-        version = tomllib.loads(git("show", f"{name}:Cargo.toml").decode())["workspace"]["package"]["version"]
-    except (subprocess.CalledProcessError, KeyError) as error:
-        raise UsageError(f"{commit} is not a release of Watertable") from error
-    refuse_version_0_1(version, commit)
     folder = ROOT / "target" / "upgrade" / name[:12]
     source, target, kept = folder / "source", folder / "target", folder / "watertable"
     if kept.exists():
