@@ -5,8 +5,8 @@ FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo build --profile production --locked -p watertable --bin watertable \
-    && strip --strip-debug -o /watertable target/production/watertable
+    cargo build --release --locked -p watertable --bin watertable \
+    && strip --strip-debug -o /watertable target/release/watertable
 
 FROM debian:bookworm-slim
 # The certificates are for triggers and key services with HTTPS, and curl is for the health check.

@@ -29,8 +29,8 @@ jobs:
           MACOSX_DEPLOYMENT_TARGET: "11.0"
         run: |
           rustup update stable
-          cargo build --profile production --locked --package watertable --bin watertable
-          PROGRAM=target/production/watertable deploy/package wheel npm
+          cargo build --release --locked --package watertable --bin watertable
+          PROGRAM=target/release/watertable deploy/package wheel npm
       - name: Install the packages, and run the guide with them
         run: tests/run --program target/dist/watertable packages manual/in_tests
       - name: Pack the program

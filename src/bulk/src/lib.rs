@@ -1,8 +1,5 @@
 //! The commands that work through many items or records: `load`, `export`, `verify`, `stream tail`, `consumer`, `item scan`,
 //! `item query`, and the statements of `sql`.
-//!
-//! They are apart from the package `commands`, because the release build does not optimize that package. The body of an
-//! `async fn` is compiled in the package that awaits it, so each command starts with a plain function that returns a boxed future.
 
 #![cfg_attr(not(test), warn(unreachable_pub))]
 

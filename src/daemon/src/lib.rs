@@ -1,7 +1,4 @@
 //! What a long-running process needs: logging, signals and the loop of its main thread. The command `proxy` is here, too.
-//!
-//! This code runs for each request or event. It is apart from the package `commands`, because the release build does not
-//! optimize that package. Generic functions are compiled in the package that calls them, so nothing hot is generic here.
 
 #![cfg_attr(not(test), warn(unreachable_pub))]
 

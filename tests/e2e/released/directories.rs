@@ -166,9 +166,8 @@ async fn a_member_that_stays_down_does_not_hold_up_the_upgrade_of_any_older_rele
         let mut nodes = recording.unpack(&release.join("cluster.tar.gz"), &Program::present()).await;
         nodes.configure();
         nodes.cluster.nodes[..2].iter_mut().for_each(|node| node.start(&[]));
-        let create = "table create upgraded --key id:S --stream NEW_IMAGE --record-writers";
-        until("a table with a feature of 0.5", async || nodes.run(create).status.success().then_some(()))
-            .await;
+        let command = "cluster splits on";
+        until("the cluster serving", async || nodes.run(command).status.success().then_some(())).await;
         nodes.cluster.nodes[2].start(&[]);
         nodes.wait_until_level().await;
     }
