@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # From the root of the repository: docker build -f deploy/Dockerfile -t watertable .
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \

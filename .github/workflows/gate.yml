@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The scripts install Debian's packages, which takes root and Debian's names for them.
     container:
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       options: --init
     timeout-minutes: 45
     steps:

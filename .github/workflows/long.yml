@@ -24,7 +24,7 @@ jobs:
           - fuzz-parsers crates apple packages vulnerabilities
     runs-on: ubuntu-24.04
     container:
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       # `outages` makes a network namespace, and `packages` runs the image in a chroot.
       options: --init --privileged
     timeout-minutes: 355
