@@ -3,6 +3,7 @@
 import contextlib
 import datetime
 import email.utils
+import hashlib
 import http.server
 import json
 import re
@@ -34,7 +35,10 @@ source_profile = role
 [profile process]
 credential_process = echo '{{"Version": 1, "AccessKeyId": "PROCESS", "SecretAccessKey": "{SECRET}"}}'
 [profile sso]
-sso_session = company
+sso_start_url = https://portal.invalid
+sso_region = us-east-1
+sso_account_id = 123456789012
+sso_role_name = reader
 [profile failing]
 credential_process = no-such-program
 """
@@ -49,7 +53,7 @@ class Aws(http.server.BaseHTTPRequestHandler):
     def issue(self, id):
         expiry = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=self.server.lifetime)
         self.server.issued.append(id)
-        keys = {"AccessKeyId": id, "SecretAccessKey": SECRET, "Expiration": expiry.isoformat()}
+        keys = {"AccessKeyId": id, "SecretAccessKey": SECRET, "Expiration": expiry.strftime("%Y-%m-%dT%H:%M:%S.%fZ")}
         return keys | {"SessionToken": str(expiry.timestamp())}
 
     def assume(self, form, key):
@@ -67,6 +71,9 @@ class Aws(http.server.BaseHTTPRequestHandler):
             return self.assume(dict(urllib.parse.parse_qsl(body.decode())), key)
         if self.path == "/container" and self.headers["Authorization"] == "password":
             return 200, json.dumps(self.issue("CONTAINER")).replace("SessionToken", "Token")
+        if self.path.startswith("/federation/credentials") and self.headers["x-amz-sso_bearer_token"] == "signed-in":
+            keys = {"accessKeyId": "PORTAL", "secretAccessKey": SECRET, "sessionToken": "token"}
+            return 200, json.dumps({"roleCredentials": keys | {"expiration": int(time.time() + 3600) * 1000}})
         if self.path == "/latest/api/token" and self.command == "PUT":
             return 200, "ticket"
         if "/security-credentials/" in self.path and self.headers["x-aws-ec2-metadata-token"] == "ticket":
@@ -83,6 +90,7 @@ class Aws(http.server.BaseHTTPRequestHandler):
         status, text = self.decide(self.rfile.read(int(self.headers.get("Content-Length", 0))))
         self.send_response(status)
         self.send_header("Content-Length", str(len(text)))
+        self.send_header("x-aws-ec2-metadata-token-ttl-seconds", "60")
         self.end_headers()
         self.wfile.write(text.encode() * (self.command != "HEAD"))
 
@@ -124,6 +132,9 @@ def mock(tls=None):
 def aws(tmp_path):
     (tmp_path / "config").write_text(PROFILES)
     (tmp_path / "token").write_text("pod\n")
+    login = tmp_path / ".aws/sso/cache" / f"{hashlib.sha1(b'https://portal.invalid').hexdigest()}.json"
+    login.parent.mkdir(parents=True)
+    login.write_text(json.dumps({"accessToken": "signed-in", "expiresAt": "2100-01-01T00:00:00Z"}))
     with mock() as server:
         server.variables = {
             "PATH": "/usr/bin:/bin",
@@ -131,6 +142,8 @@ def aws(tmp_path):
             "AWS_CONFIG_FILE": f"{tmp_path}/config",
             "AWS_REGION": "us-east-1",
             "AWS_ENDPOINT_URL_STS": server.url,
+            "AWS_ENDPOINT_URL_SSO": server.url,
+            "AWS_ENDPOINT_URL_SSO_OIDC": server.url,
             "AWS_EC2_METADATA_SERVICE_ENDPOINT": server.url,
             "AWS_EC2_METADATA_DISABLED": "true",
         }
@@ -161,7 +174,8 @@ VARIABLES = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": SECRET}
         (VARIABLES | CONTAINER, "VARIABLE", False),
         ({"AWS_PROFILE": "keys"}, "STATIC", False),
         ({"AWS_PROFILE": "process"}, "PROCESS", False),
-        ({"AWS_PROFILE": "sso"}, "local", False),
+        ({"AWS_PROFILE": "sso"}, "PORTAL", True),
+        ({}, "local", False),
         ({"AWS_PROFILE": "role"}, "reader-by-STATICagreed", True),
         ({"AWS_PROFILE": "chain"}, "second-by-reader-by-STATICagreed", True),
         (WEB_IDENTITY, "web-by-pod", True),
@@ -177,8 +191,8 @@ def test_a_follower_finds_its_credentials(aws, variables, key, is_temporary):
 @pytest.mark.parametrize(
     ("variables", "words"),
     [
-        ({"AWS_PROFILE": "failing"}, "the credential_process has failed"),
-        (CONTAINER | {"AWS_CONTAINER_AUTHORIZATION_TOKEN": "wrong"}, "status 403"),
+        ({"AWS_PROFILE": "failing"}, "no-such-program"),
+        (CONTAINER | {"AWS_CONTAINER_AUTHORIZATION_TOKEN": "wrong"}, "403"),
         (VARIABLES | {"AWS_CA_BUNDLE": "token"}, "has no certificate"),
     ],
 )
@@ -246,3 +260,23 @@ def test_a_bucket_is_reached_with_a_profile(aws):
         finally:
             node.kill()
     assert {call[:2] for call in aws.calls} == {("s3", "second-by-reader-by-STATICagreed")}
+
+
+def test_a_node_finds_the_keys_that_a_tool_has_renewed_in_its_profile(aws, tmp_path):
+    def issue(id):
+        keys = f"aws_access_key_id = {id}\naws_secret_access_key = {SECRET}\naws_session_token = token"
+        (tmp_path / "config").write_text(f"[profile renewed]\n{keys}")
+
+    def is_used(id):
+        run(aws, "backup", "list", "--endpoint", words[2])
+        return ("s3", id, "token") in aws.calls
+
+    issue("FIRST")
+    words = serve("--archive", "s3://bucket", "--s3-endpoint", aws.url, "--s3-credentials", "profile:renewed")
+    with subprocess.Popen([PROGRAM, *words], env=aws.variables, cwd=tmp_path) as node:
+        try:
+            until("it uses the first keys", lambda: is_used("FIRST"))
+            issue("SECOND")
+            until("it uses the new keys", lambda: is_used("SECOND"))
+        finally:
+            node.kill()

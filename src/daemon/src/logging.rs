@@ -90,6 +90,8 @@ impl<'a> Filter<'a> {
         directives.extend(known.into_iter().flat_map(in_any_package));
         // Silence openraft: we log what matters ourselves.
         directives.extend(["openraft=off", "sled=warn", "fjall=warn", "lsm_tree=warn"].map(str::to_owned));
+        // AWS's crates log each fetch of credentials. What fails is in our errors.
+        directives.push("aws_=off".to_owned());
         // It calls a merge that a clean stop gives up an error. The store logs those that fail.
         directives.push("lsm_tree::compaction::worker=off".to_owned());
         // It logs each read of a bad block, without the file. The store logs the damage once.

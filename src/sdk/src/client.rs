@@ -27,7 +27,7 @@ const SKEW_MS_MIN: i64 = 5000;
 /// A refusal may be due to the clock if it differs this much from what the request was signed with.
 const SKEW_MS_REFUSED: u64 = 60_000;
 /// Errors with status 400 that pass. Sources: Amazon DynamoDB Developer Guide, "Error messages and codes"; AWS KMS API
-/// Reference; AWS STS API Reference.
+/// Reference.
 const TRANSIENT: [&str; 10] = [
     "ThrottlingException",
     "ProvisionedThroughputExceededException",
@@ -103,8 +103,6 @@ impl Protocol {
         Self { service: "kms", prefix: "TrentService", content_type: "application/x-amz-json-1.1" };
     /// AWS Lambda.
     pub const LAMBDA: Self = Self { service: "lambda", prefix: "", content_type: "application/json" };
-    pub(crate) const STS: Self =
-        Self { service: "sts", prefix: "", content_type: "application/x-www-form-urlencoded" };
 }
 
 /// The request of an operation in JSON.
@@ -361,20 +359,9 @@ struct ErrorBody {
 }
 
 impl ErrorBody {
-    /// From JSON, or from the XML of STS.
     fn of(body: &[u8]) -> Self {
-        #[derive(Deserialize)]
-        struct Xml {
-            #[serde(rename = "Error")]
-            error: ErrorBody,
-        }
-        let from_json = || {
-            let json: serde_json::Value = serde_json::from_slice(body).ok()?;
-            let text = |name| json[name].as_str().map(str::to_owned);
-            Some(Self { name: text("__type"), message: text("message").or_else(|| text("Message")) })
-        };
-        from_json()
-            .or_else(|| quick_xml::de::from_reader(body).ok().map(|xml: Xml| xml.error))
-            .unwrap_or_default()
+        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = |name| json[name].as_str().map(str::to_owned);
+        Self { name: text("__type"), message: text("message").or_else(|| text("Message")) }
     }
 }

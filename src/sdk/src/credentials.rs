@@ -14,7 +14,7 @@ use watertable_core::access::Credentials;
 use self::plan::Plan;
 use crate::{Fault, Network, Settings, machine_ms};
 
-/// Credentials are renewed this long before they expire, or after half of their time.
+/// Credentials are renewed this long before they expire, or after half of their time. Lasting ones are read again this often.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(5 * 60);
 /// The least time between two attempts to get them.
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -103,9 +103,7 @@ enum Origin {
 }
 
 struct Finder {
-    /// `None`: wherever AWS's tools would look.
-    source: Option<CredentialSource>,
-    settings: Settings,
+    plan: Plan,
     network: Network,
     /// That of STS.
     region: String,
@@ -115,7 +113,7 @@ struct Finder {
 struct State {
     session: Option<Session>,
     /// When the session should be renewed, ms since 1970.
-    renewal_ms: Option<u64>,
+    renewal_ms: u64,
     /// The last attempt to get one, and why it has failed.
     attempt: Option<(Instant, Option<CredentialsError>)>,
     has_succeeded: bool,
@@ -127,25 +125,17 @@ impl fmt::Debug for Provider {
     }
 }
 
-impl Finder {
-    fn plan(&self) -> Result<Plan, CredentialsError> {
-        match &self.source {
-            Some(source) => plan::of_source(source, &self.settings, || self.settings.profiles()),
-            None => plan::usual(&self.settings, &self.settings.profiles()),
-        }
-        .map_err(CredentialsError::Wrong)
-    }
-}
-
 impl Provider {
     /// One that always gives this key; without one, any, for a service that accepts all.
     pub fn fixed(key: Option<Credentials>) -> Arc<Self> {
         let key = key.unwrap_or_else(|| "local:local".parse().expect("it is an access key"));
-        Self::of_session(Session { key, token: None, expires_ms: None })
+        let session = Session { key, token: None, expires_ms: None };
+        Arc::new(Self { origin: Origin::Fixed(session), state: Mutex::default() })
     }
 
-    fn of_session(session: Session) -> Arc<Self> {
-        Arc::new(Self { origin: Origin::Fixed(session), state: Mutex::default() })
+    fn of_plan(plan: Plan, network: &Network, region: &str) -> Arc<Self> {
+        let finder = Finder { plan, network: network.clone(), region: region.to_owned() };
+        Arc::new(Self { origin: Origin::Found(Box::new(finder)), state: Mutex::default() })
     }
 
     /// One that looks nowhere but in `source`. Errors: that cannot have credentials.
@@ -155,16 +145,11 @@ impl Provider {
         network: &Network,
         region: &str,
     ) -> Result<Arc<Self>, String> {
-        let finder = Finder {
-            source: Some(source.clone()),
-            settings: settings.clone(),
-            network: network.clone(),
-            region: region.to_owned(),
-        };
-        if let Plan::File(path) = finder.plan().map_err(|error| error.to_string())? {
-            fetch::of_file(&path, std::fs::read_to_string(&path)).map_err(|error| error.to_string())?;
+        let plan = plan::of_source(source, settings, || settings.profiles())?;
+        if let Plan::File(path) = &plan {
+            fetch::of_file(path, std::fs::read_to_string(path)).map_err(|error| error.to_string())?;
         }
-        Ok(Arc::new(Self { origin: Origin::Found(Box::new(finder)), state: Mutex::default() }))
+        Ok(Self::of_plan(plan, network, region))
     }
 
     /// One that looks where AWS's tools do. The machine's metadata service is asked only for a service that `is_aws`, or if a
@@ -175,18 +160,10 @@ impl Provider {
         region: &str,
         is_aws: bool,
     ) -> Result<Arc<Self>, String> {
-        let finder = Finder {
-            source: None,
-            settings: settings.clone(),
-            network: network.clone(),
-            region: region.to_owned(),
-        };
-        let is_configured = plan::is_configured(settings, &settings.profiles());
-        if !is_aws && (!is_configured || finder.plan().is_err()) {
-            return Ok(Self::fixed(None));
+        match plan::usual(settings, || settings.profiles(), is_aws) {
+            Err(_) if !is_aws => Ok(Self::fixed(None)),
+            plan => Ok(Self::of_plan(plan?, network, region)),
         }
-        finder.plan().map_err(|error| error.to_string())?;
-        Ok(Arc::new(Self { origin: Origin::Found(Box::new(finder)), state: Mutex::default() }))
     }
 
     /// The present credentials. If they cannot be renewed, they are used for as long as they last.
@@ -199,10 +176,8 @@ impl Provider {
         let mut state = self.state.lock().await;
         let now_ms = machine_ms();
         let valid = state.session.clone().filter(|session| session.expires_ms.is_none_or(|ms| now_ms < ms));
-        let is_file = matches!(finder.source, Some(CredentialSource::File(_)));
-        if let Some(session) =
-            state.session.clone().filter(|_| !is_file && state.renewal_ms.is_none_or(|ms| now_ms < ms))
-        {
+        let is_file = matches!(finder.plan, Plan::File(_));
+        if let Some(session) = state.session.clone().filter(|_| !is_file && now_ms < state.renewal_ms) {
             return Ok(session);
         }
         let interval = if valid.is_some() { RENEWAL_INTERVAL } else { FETCH_INTERVAL };
@@ -211,7 +186,7 @@ impl Provider {
         {
             return valid.ok_or_else(|| error.clone());
         }
-        let fetched = async { fetch::fetch(&finder.plan()?, finder).await }.await;
+        let fetched = Box::pin(fetch::fetch(finder.plan.clone(), finder)).await;
         state.on_fetched(fetched, machine_ms()).or_else(|error| valid.ok_or(error))
     }
 
@@ -249,7 +224,12 @@ impl State {
         });
         self.attempt = Some((Instant::now(), fetched.as_ref().err().cloned()));
         let session = fetched?;
-        self.renewal_ms = session.expires_ms.map(|expires_ms| renewal_ms(now_ms, expires_ms));
+        self.renewal_ms = match (session.expires_ms, &session.token) {
+            (Some(expires_ms), _) => renewal_ms(now_ms, expires_ms),
+            // Temporary keys in a profile do not say when they expire. A tool replaces them in the file.
+            (None, Some(_)) => now_ms + RENEWAL_INTERVAL.as_millis() as u64,
+            (None, None) => now_ms + RENEWAL_MARGIN.as_millis() as u64,
+        };
         self.session = Some(session.clone());
         self.has_succeeded = true;
         Ok(session)

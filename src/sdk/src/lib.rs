@@ -6,7 +6,7 @@
 //! - `table` has the definition and the description of a table.
 //! - `client` signs and repeats calls. S3's are made by `object_store`, with this network and these credentials.
 //!
-//! AWS's own crates are not used because they take longer to build than the rest of the libraries together.
+//! AWS's own crates find the credentials. The client is ours, because it repeats a call at several addresses.
 
 #![cfg_attr(not(test), warn(unreachable_pub))]
 
@@ -21,6 +21,12 @@ pub use client::{Call, Client, Fault, Operation, Protocol, encode, parse};
 pub use credentials::{CredentialSource, CredentialsError, Provider, Session};
 pub use network::Network;
 pub use settings::Settings;
+
+/// The texts of the causes of an error of AWS's crates. Its own says only that there is an error, and its debug form may quote a response with secrets.
+fn causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
 
 /// The machine's time, ms since 1970.
 #[expect(clippy::disallowed_methods, reason = "other services judge a signature by the real time")]

@@ -1,222 +1,132 @@
-//! Gets credentials where a plan says: from a file, a program, STS, or a metadata service.
+//! Gets credentials where a plan says. But for our own file, AWS's providers do that, over our network.
 
-use std::{io, path::Path, process::Stdio, time::Duration};
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, UNIX_EPOCH},
+};
 
+use aws_config::{
+    Region, ecs::EcsCredentialsProvider, environment::EnvironmentVariableCredentialsProvider,
+    imds::credentials::ImdsCredentialsProvider, profile::ProfileFileCredentialsProvider,
+    provider_config::ProviderConfig, web_identity_token::WebIdentityTokenCredentialsProvider,
+};
+use aws_credential_types::provider::ProvideCredentials;
+use aws_smithy_runtime_api::{
+    box_error::BoxError,
+    client::{
+        http::{HttpConnector, HttpConnectorFuture, SharedHttpConnector, http_client_fn},
+        orchestrator::{HttpRequest, HttpResponse},
+        result::ConnectorError,
+    },
+};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::TryFutureExt;
 use http_body_util::Full;
-use hyper::{Method, Request};
-use serde::Deserialize;
-use tokio::{process::Command, time::timeout};
+use hyper::Response;
+use tokio::time::timeout;
 
 use super::{
     CredentialsError::{self, Unavailable, Wrong},
-    Finder, Provider, Session,
-    plan::{Plan, Role},
+    Finder, Session,
+    plan::Plan,
 };
-use crate::{Call, Client, Fault, Protocol, encode, endpoints};
+use crate::{Network, causes};
 
-const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
-const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
+/// A `credential_process` may wait for a person.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// For a request whose provider sets no time.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// Credentials as all these sources write them.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Issued {
-    access_key_id: String,
-    secret_access_key: String,
-    #[serde(alias = "Token")]
-    session_token: Option<String>,
-    expiration: Option<String>,
-}
-
-impl Issued {
-    /// The errors of the parser are left out: they may quote a secret.
-    fn parse(json: &[u8], from: &str) -> Result<Session, CredentialsError> {
-        serde_json::from_slice::<Self>(json)
-            .map_err(|_| Unavailable(format!("{from} gave no keys")))?
-            .session()
-    }
-
-    fn session(self) -> Result<Session, CredentialsError> {
-        let key = format!("{}:{}", self.access_key_id, self.secret_access_key).parse();
-        let expires = self.expiration.and_then(|text| chrono::DateTime::parse_from_rfc3339(&text).ok());
-        Ok(Session {
-            key: key.map_err(|_| Wrong("an access key has characters that it cannot have".to_owned()))?,
-            token: self.session_token.filter(|token| !token.is_empty()),
-            expires_ms: expires.map(|time| time.timestamp_millis().max(0).cast_unsigned()),
-        })
-    }
-}
-
-pub(super) fn fetch<'a>(
-    plan: &'a Plan,
-    finder: &'a Finder,
-) -> BoxFuture<'a, Result<Session, CredentialsError>> {
-    Box::pin(async move {
-        match plan.clone() {
-            Plan::Key { id, secret, token } => Issued {
-                access_key_id: id,
-                secret_access_key: secret,
-                session_token: token,
-                expiration: None,
-            }
-            .session(),
-            Plan::File(path) => of_file(&path, tokio::fs::read_to_string(&path).await),
-            Plan::Process(command) => from_process(&command).await,
-            Plan::AssumeRole { role, base } => {
-                assume(finder, &role, Proof::Session(fetch(&base, finder).await?)).await
-            }
-            Plan::WebIdentity { role, token_file } => {
-                assume(finder, &role, Proof::Token(read(&token_file).await?)).await
-            }
-            Plan::Container { url, token, token_file } => {
-                let token = match token_file {
-                    Some(path) => Some(read(&path).await?),
-                    None => token,
-                };
-                let header = token.as_deref().map(|token| ("authorization", token));
-                Issued::parse(&request(finder, Method::GET, &url, header).await?, &url)
-            }
-            Plan::Instance { url } => from_instance(finder, &url).await,
+pub(super) async fn fetch(plan: Plan, finder: &Finder) -> Result<Session, CredentialsError> {
+    let had_outage = Arc::new(AtomicBool::new(false));
+    // Providers keep the files that they have read, so each fetch has new ones.
+    let config = config_of(finder, had_outage.clone());
+    let provider: Box<dyn ProvideCredentials> = match plan {
+        Plan::File(path) => return of_file(&path, tokio::fs::read_to_string(&path).await),
+        Plan::Variables => Box::new(EnvironmentVariableCredentialsProvider::new()),
+        Plan::WebIdentity => {
+            Box::new(WebIdentityTokenCredentialsProvider::builder().configure(&config).build())
         }
+        Plan::Profile(name) => {
+            Box::new(ProfileFileCredentialsProvider::builder().configure(&config).profile_name(name).build())
+        }
+        Plan::Container => Box::new(EcsCredentialsProvider::builder().configure(&config).build()),
+        Plan::Instance => Box::new(ImdsCredentialsProvider::builder().configure(&config).build()),
+    };
+    let provided = timeout(FETCH_TIMEOUT, provider.provide_credentials()).await;
+    let provided = provided.map_err(|_| Unavailable("no credentials have come in time".to_owned()))?;
+    let found = provided.map_err(|error| {
+        let why = format!("no credentials: {}", causes(&error));
+        if had_outage.load(Ordering::Relaxed) { Unavailable(why) } else { Wrong(why) }
+    })?;
+    let key = format!("{}:{}", found.access_key_id(), found.secret_access_key()).parse();
+    let expiry = found.expiry().map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
+    Ok(Session {
+        key: key.map_err(|_| Wrong("an access key has characters that it cannot have".to_owned()))?,
+        token: found.session_token().filter(|token| !token.is_empty()).map(str::to_owned),
+        expires_ms: expiry.map(|since| since.as_millis() as u64),
     })
-}
-
-async fn read(path: &Path) -> Result<String, CredentialsError> {
-    trimmed(path, tokio::fs::read_to_string(path).await)
 }
 
 /// The credentials in a file with `ID:SECRET`.
 pub(super) fn of_file(path: &Path, text: io::Result<String>) -> Result<Session, CredentialsError> {
-    let key = trimmed(path, text)?
-        .parse()
-        .map_err(|_| Wrong(format!("{} must contain ID:SECRET", path.display())))?;
+    let text = text.map_err(|error| Wrong(format!("no credentials in {}: {error}", path.display())))?;
+    let key = text.trim().parse().map_err(|_| Wrong(format!("{} must contain ID:SECRET", path.display())))?;
     Ok(Session { key, token: None, expires_ms: None })
 }
 
-fn trimmed(path: &Path, text: io::Result<String>) -> Result<String, CredentialsError> {
-    text.map(|text| text.trim().to_owned())
-        .map_err(|error| Wrong(format!("no credentials in {}: {error}", path.display())))
+fn config_of(finder: &Finder, had_outage: Arc<AtomicBool>) -> ProviderConfig {
+    let network = finder.network.clone();
+    let client = http_client_fn(move |settings, _| {
+        SharedHttpConnector::new(Transport {
+            network: network.clone(),
+            timeout: settings.read_timeout().unwrap_or(REQUEST_TIMEOUT),
+            had_outage: had_outage.clone(),
+        })
+    });
+    ProviderConfig::without_region()
+        .with_region(Some(Region::new(finder.region.clone())))
+        .with_http_client(client)
 }
 
-/// Without a shell, as in the container image, the command is a program and its arguments.
-async fn from_process(command: &str) -> Result<Session, CredentialsError> {
-    let run = async |words: &[String]| {
-        let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut process = Command::new(program);
-        process.args(arguments).stdout(Stdio::piped()).kill_on_drop(true).spawn()?.wait_with_output().await
-    };
-    let ran = async {
-        match run(&["sh", "-c", command].map(str::to_owned)).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                run(&shlex::split(command).unwrap_or_default()).await
-            }
-            ran => ran,
-        }
-    };
-    let failed = |why: String| format!("the credential_process has failed: {why}");
-    let output =
-        timeout(PROCESS_TIMEOUT, ran).await.map_err(|_| Unavailable(failed("it does not end".to_owned())))?;
-    let output = output.map_err(|error| Wrong(failed(error.to_string())))?;
-    match output.status.code() {
-        Some(0) => Issued::parse(&output.stdout, "the credential_process"),
-        // The shell cannot execute the program, or find it.
-        Some(126 | 127) => Err(Wrong(failed(output.status.to_string()))),
-        _ => Err(Unavailable(failed(output.status.to_string()))),
+/// Sends the requests of AWS's providers, with the proxy and the authorities of all others.
+#[derive(Clone)]
+struct Transport {
+    network: Network,
+    timeout: Duration,
+    /// Whether the last request has failed in a way that passes. The providers' errors do not tell that from a refusal.
+    had_outage: Arc<AtomicBool>,
+}
+
+impl Transport {
+    async fn exchange(self, request: HttpRequest) -> Result<HttpResponse, BoxError> {
+        let request = request.try_into_http1x()?;
+        let request = request.map(|body| Full::new(Bytes::copy_from_slice(body.bytes().unwrap_or_default())));
+        self.had_outage.store(true, Ordering::Relaxed);
+        let exchanged =
+            timeout(self.timeout, self.network.http.exchange(request, RESPONSE_BYTES_MAX)).await?;
+        let answer = exchanged.map_err(|error| format!("the service {error}"))?;
+        self.had_outage.store(answer.status >= 429, Ordering::Relaxed);
+        let mut response = Response::builder().status(answer.status).body(answer.body.into())?;
+        *response.headers_mut() = answer.headers;
+        Ok(response.try_into()?)
     }
 }
 
-/// What entitles to a role.
-enum Proof {
-    Session(Session),
-    /// That of an identity provider.
-    Token(String),
-}
-
-/// Source: AWS Security Token Service API Reference, `AssumeRole` and `AssumeRoleWithWebIdentity`.
-async fn assume(finder: &Finder, role: &Role, proof: Proof) -> Result<Session, CredentialsError> {
-    #[derive(Deserialize)]
-    struct Response {
-        #[serde(rename = "AssumeRoleResult", alias = "AssumeRoleWithWebIdentityResult")]
-        result: Assumed,
+impl HttpConnector for Transport {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        HttpConnectorFuture::new(self.clone().exchange(request).map_err(ConnectorError::io))
     }
-    #[derive(Deserialize)]
-    struct Assumed {
-        #[serde(rename = "Credentials")]
-        credentials: Issued,
-    }
-    let (action, token, credentials) = match proof {
-        Proof::Session(session) => ("AssumeRole", None, Some(Provider::of_session(session))),
-        Proof::Token(token) => ("AssumeRoleWithWebIdentity", Some(token), None),
-    };
-    let parameters = [
-        ("Action", Some(action)),
-        ("Version", Some("2011-06-15")),
-        ("RoleArn", Some(&role.arn)),
-        ("RoleSessionName", role.session_name.as_deref().or(Some("watertable"))),
-        ("ExternalId", role.external_id.as_deref()),
-        ("DurationSeconds", role.duration_seconds.as_deref()),
-        ("WebIdentityToken", token.as_deref()),
-    ];
-    let form: Vec<String> = parameters
-        .iter()
-        .filter_map(|(name, value)| Some(format!("{name}={}", encode((*value)?, ""))))
-        .collect();
-    let given = finder.settings.variable("AWS_ENDPOINT_URL_STS").map(str::to_owned);
-    let url = given.unwrap_or_else(|| endpoints::of_service("sts", &finder.region));
-    let client =
-        Client::new(finder.network.clone(), &[url], credentials, finder.region.clone(), Duration::ZERO)
-            .map_err(Wrong)?;
-    let call = Call {
-        protocol: Protocol::STS,
-        operation: None,
-        method: "POST",
-        path: "",
-        body: form.join("&").into(),
-    };
-    let failed = |fault: &Fault| format!("the role {} cannot be assumed: {fault}", role.arn);
-    let body = client.send(call).await.map_err(|fault| match fault {
-        Fault::Refused { .. } => Wrong(failed(&fault)),
-        Fault::Unavailable(_) | Fault::Unknown(_) => Unavailable(failed(&fault)),
-    })?;
-    let response: Response =
-        quick_xml::de::from_reader(&body[..]).map_err(|_| Unavailable("STS gave no keys".to_owned()))?;
-    response.result.credentials.session()
 }
 
-/// Source: Amazon EC2 User Guide, "Retrieve security credentials from instance metadata" (IMDSv2).
-async fn from_instance(finder: &Finder, url: &str) -> Result<Session, CredentialsError> {
-    let lifetime = ("x-aws-ec2-metadata-token-ttl-seconds", "60");
-    let token = request(finder, Method::PUT, &format!("{url}/latest/api/token"), Some(lifetime)).await?;
-    let token = String::from_utf8_lossy(&token);
-    let header = Some(("x-aws-ec2-metadata-token", token.trim()));
-    let roles = format!("{url}/latest/meta-data/iam/security-credentials/");
-    let names = request(finder, Method::GET, &roles, header).await?;
-    let name = encode(String::from_utf8_lossy(&names).lines().next().unwrap_or_default().trim(), "+=,@");
-    Issued::parse(&request(finder, Method::GET, &format!("{roles}{name}"), header).await?, url)
-}
-
-async fn request(
-    finder: &Finder,
-    method: Method,
-    url: &str,
-    header: Option<(&str, &str)>,
-) -> Result<Bytes, CredentialsError> {
-    let head = header
-        .into_iter()
-        .fold(Request::builder().method(method).uri(url), |head, (name, value)| head.header(name, value));
-    let request =
-        head.body(Full::default()).map_err(|error| Wrong(format!("no credentials from {url}: {error}")))?;
-    let failed = |why: String| format!("no credentials from {url}: it {why}");
-    match timeout(METADATA_TIMEOUT, finder.network.http.exchange(request, RESPONSE_BYTES_MAX)).await {
-        Ok(Ok(response)) if response.status == 200 => Ok(response.body),
-        Ok(Ok(response)) => {
-            let why = failed(format!("responds with status {}", response.status));
-            Err(if matches!(response.status, 400..429) { Wrong(why) } else { Unavailable(why) })
-        }
-        Ok(Err(error)) => Err(Unavailable(failed(error.to_string()))),
-        Err(_) => Err(Unavailable(failed("does not respond".to_owned()))),
+impl std::fmt::Debug for Transport {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Transport").finish_non_exhaustive()
     }
 }
