@@ -200,10 +200,8 @@ def test_a_client_certificate_logs_in(server, table, home):
     assert_connects(table, server.url_for("certified"))
 
 
-@pytest.mark.parametrize("protocol", ["TLSv1.2", "TLSv1.3"])
-@pytest.mark.parametrize("curve", ["prime256v1", "secp521r1"])
-def test_p521_works_for_the_server_the_client_and_the_key_exchange(server, table, home, protocol, curve):
-    server.use("p521_sha512", protocol, curve)
+def test_p521_works_for_the_server_and_the_client(server, table, home):
+    server.use("p521_sha512")
     verified = {"sslmode": "verify-full", "sslrootcert": server.folder / "p521_root.crt"}
     assert_connects(table, server.url_for(f"sink:{PASSWORD}", **verified))
     for key_file in ("p521_client.key", "p521_client.sec1.key"):

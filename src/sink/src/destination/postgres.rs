@@ -2,7 +2,6 @@
 
 mod certificates;
 mod connection;
-mod curves;
 mod passfile;
 mod passwords;
 mod pools;

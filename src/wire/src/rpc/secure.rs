@@ -8,17 +8,16 @@ use tokio_rustls::{
     rustls::{
         self, CertificateError, ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier,
         client::ResolvesClientCert,
-        crypto::{CryptoProvider, ring},
+        crypto::{CryptoProvider, aws_lc_rs},
         pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     },
 };
 
 use super::{Connector, Io, host_of};
 
-/// The cryptography for TLS. A program that uses the Rust client may have installed its own; the default is ring.
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is a large library in C")]
+/// The cryptography for TLS. A program that uses the Rust client may have installed its own; the default is that of rustls.
 pub fn tls_provider() -> Arc<CryptoProvider> {
-    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()))
 }
 
 /// Begins the configuration of a TLS client, for TLS 1.2 and 1.3.

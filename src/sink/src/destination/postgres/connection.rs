@@ -155,8 +155,8 @@ impl From<tokio_postgres::Error> for Error {
         let mut text = format!("PostgreSQL: {}", cause(&error));
         // The server does not say what it has in common with this client.
         if is_of_tls(&error) && text.contains("HandshakeFailure") {
-            text +=
-                ". The server needs TLS 1.2 or 1.3, and a key that is RSA, Ed25519, P-256, P-384 or P-521";
+            text += ". The server needs TLS 1.2 or 1.3, and a key that is RSA, Ed25519, P-256, P-384, or with TLS 1.3 P-521. \
+                 Its ssl_ecdh_curve must not be secp521r1";
         }
         if text.contains("server did not use channel binding") {
             text += ". Channel binding needs TLS, and a server's certificate that is not signed by ECDSA with SHA-512";

@@ -17,8 +17,9 @@ use tokio_rustls::rustls::{
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use watertable_wire::rpc::tls_provider;
 
-use super::{certificates::Certificate, curves};
+use super::certificates::Certificate;
 use crate::{Address, Error};
 
 pub(super) struct Tls {
@@ -55,7 +56,7 @@ impl Tls {
         // Like libpq, `require` verifies the chain if the default file of authorities exists.
         let has_default_authorities = name == "require" && address.ca.is_some();
         let verifies = has_authorities || has_default_authorities || name.starts_with("verify");
-        let provider = curves::provider();
+        let provider = tls_provider();
         let verifier = Verifier {
             roots: verifies
                 .then(|| address.authorities())
@@ -106,8 +107,7 @@ fn client_identity(address: &mut Address) -> Result<Option<CertifiedKey>, Error>
     let key = key.map_err(|_| {
         invalid(&key_file, &"it has no private key in PEM without a password: name one with sslkey")
     })?;
-    let key = crypto::ring::sign::any_supported_type(&key)
-        .or_else(|error| curves::p521_signing_key(&key).ok_or(error));
+    let key = tls_provider().key_provider.load_private_key(key);
     let key = key.map_err(|error| invalid(&key_file, &error))?;
     // The library's own constructor would parse the certificate, and refuse one of version 1.
     Ok(Some(CertifiedKey::new(chain, key)))
