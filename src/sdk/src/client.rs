@@ -28,7 +28,7 @@ const SKEW_MS_MIN: i64 = 5000;
 const SKEW_MS_REFUSED: u64 = 60_000;
 /// Errors with status 400 that pass. Sources: Amazon DynamoDB Developer Guide, "Error messages and codes"; AWS KMS API
 /// Reference.
-const TRANSIENT: [&str; 10] = [
+const TRANSIENT: [&str; 8] = [
     "ThrottlingException",
     "ProvisionedThroughputExceededException",
     "RequestLimitExceeded",
@@ -37,8 +37,6 @@ const TRANSIENT: [&str; 10] = [
     "KMSInternalException",
     "DependencyTimeoutException",
     "KeyUnavailableException",
-    "Throttling",
-    "IDPCommunicationError",
 ];
 /// Errors that newer credentials may cure.
 const EXPIRED: [&str; 4] =
@@ -350,11 +348,8 @@ impl Client {
     }
 }
 
-#[derive(Default, Deserialize)]
 struct ErrorBody {
-    #[serde(rename = "__type", alias = "Code")]
     name: Option<String>,
-    #[serde(alias = "Message")]
     message: Option<String>,
 }
 
