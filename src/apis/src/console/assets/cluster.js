@@ -19,10 +19,10 @@ export const state = {
     /** Since when and why the node does not answer; null while it does. */
     lost: null,
     /** The last answer of GetClusterStatus, and why there is none. */
-    cluster: null,
+    cluster: /** @type {Record<string, any> | null} */ (null),
     clusterError: null,
     /** Rates and lags of the last `SPAN_MILLIS`, oldest first. */
-    samples: [],
+    samples: /** @type {Record<string, any>[]} */ ([]),
     /** Of each node, the counters that the next rates are reckoned from. */
     counters: new Map(),
     /** The triggers. */
