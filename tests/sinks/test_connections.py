@@ -78,12 +78,11 @@ class ManualPostgres(Postgres):
             settings.write(f"ssl_cert_file = '{self.pem}'\nssl_key_file = '{self.pem}'\n")
         return [*command, "-k", self.folder, f"--ssl_ca_file={self.folder}/root.crt"]
 
-    def use(self, certificate, protocol="TLSv1.3", curve="prime256v1"):
+    def use(self, certificate, protocol="TLSv1.3"):
         settings = {
             "ssl_cert_file": f"{self.folder}/{certificate}.crt",
             "ssl_key_file": f"{self.folder}/{certificate}.key",
             "ssl_max_protocol_version": protocol,
-            "ssl_ecdh_curve": curve,
         }
         for name, value in settings.items():
             self.sql(f"ALTER SYSTEM SET {name} = '{value}'")
@@ -200,15 +199,16 @@ def test_a_client_certificate_logs_in(server, table, home):
     assert_connects(table, server.url_for("certified"))
 
 
-def test_p521_works_for_the_server_and_the_client(server, table, home):
-    server.use("p521_sha512")
+@pytest.mark.parametrize("protocol", ["TLSv1.2", "TLSv1.3"])
+def test_p521_works_for_the_server_and_the_client(server, table, home, protocol):
+    server.use("p521_sha512", protocol)
     verified = {"sslmode": "verify-full", "sslrootcert": server.folder / "p521_root.crt"}
     assert_connects(table, server.url_for(f"sink:{PASSWORD}", **verified))
     for key_file in ("p521_client.key", "p521_client.sec1.key"):
         write_private(home / key_file, (server.folder / key_file).read_text())
         identity = {"sslcert": server.folder / "p521_client.crt", "sslkey": home / key_file}
         url = server.url_for("certified", **verified, **identity)
-        if (protocol, curve) == ("TLSv1.2", "prime256v1"):
+        if protocol == "TLSv1.2":
             # In TLS 1.2, the server accepts only a client's key on its own curve.
             assert_fails(table, url, "IllegalParameter")
         else:
