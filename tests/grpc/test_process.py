@@ -5,13 +5,9 @@ number `stop_at`, it stops the loop. If its batch has `poison`, it fails in the 
 `transactions`, it adds the size of its batch to an item of the table `totals`."""
 
 import itertools
-from concurrent.futures import ThreadPoolExecutor
 
-import grpc
-import pytest
 from conftest import AGENTS
 from harness.closed import until
-from harness.served import Served
 from test_scenarios import PROCESS, create, fill, item
 
 KEYS = 10

@@ -155,7 +155,7 @@ def test_a_time_at_which_the_clock_was_still_ahead_is_refused(node):
 
 
 def test_a_time_is_refused_though_the_clock_was_ahead_for_longer_than_its_leap(node):
-    """The clock is five minutes ahead for eight minutes, with a write every two. So the log has no pause at the correction."""
+    """The clock is five minutes ahead for eight, with a write every two. So the correction leaves no pause."""
     table = Table(node)
     for real_seconds in range(-500, 0, 120):
         node.restart_with_clock(AHEAD_SECONDS + real_seconds)

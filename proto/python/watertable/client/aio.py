@@ -7,7 +7,7 @@ from datetime import timedelta
 import grpc
 
 from ..v1 import tables_pb2 as tables
-from . import _transaction, _transport, errors
+from . import _transaction, _transport
 from ._changes import Changes
 from ._consumer import Batch, Consumer
 from ._nodes import Nodes

@@ -17,7 +17,6 @@ export class Addresses {
         this.#queue = [...this.seeds.slice(1), this.seeds[0]];
     }
 
-
     get isDiscoveryDue(): boolean {
         return this.#discoveryDue <= performance.now();
     }

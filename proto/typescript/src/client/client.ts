@@ -1,7 +1,6 @@
 // The calls that concern no single table.
 
 import { type ListTablesResponse, TablesDefinition } from "../watertable/v1/tables.js";
-import { Unknown } from "./errors.js";
 import { type ClientOptions, Nodes } from "./nodes.js";
 import {
     type Index,

@@ -1,6 +1,6 @@
 // Batches, and the consumer that hands them to a program's own loop.
 
-import { type ConsumedBatch, type ConsumeResponse, ConsumerDelivery } from "../watertable/v1/consumers.js";
+import type { ConsumedBatch, ConsumeResponse } from "../watertable/v1/consumers.js";
 import { type Call, limited, type NextOptions, Turns } from "./link.js";
 import { type Member, send } from "./member.js";
 import { type Change, changeOf } from "./records.js";

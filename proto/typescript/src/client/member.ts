@@ -132,7 +132,6 @@ export class Member {
         this.#link.cancel();
     }
 
-
     /** Leaves, once the node has the acknowledgements. */
     async close(): Promise<void> {
         this.isOver = true;

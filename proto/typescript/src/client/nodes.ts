@@ -127,7 +127,6 @@ export class Nodes {
         return addresses.current;
     }
 
-
     /** Has the next call choose another node, if this is the one in use. */
     leave(address: string): void {
         if (address === this.#addresses.current) this.#addresses.current = undefined;

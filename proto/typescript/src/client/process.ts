@@ -3,9 +3,7 @@
 // The node keeps the order (CONSUMER_DELIVERY_SEQUENTIAL): it sends one batch for each free worker, never two of one
 // shard, and repeats a batch that is given back. This loop only runs the handlers, and tells the node how they have ended.
 
-import { setTimeout as sleep } from "node:timers/promises";
-
-import { type ConsumedBatch, ConsumerDelivery, type ConsumerOpened } from "../watertable/v1/consumers.js";
+import type { ConsumedBatch } from "../watertable/v1/consumers.js";
 import { Batch } from "./consumer.js";
 import { Cancelled, Unavailable } from "./errors.js";
 import type { Call } from "./link.js";
@@ -14,7 +12,6 @@ import type { Nodes } from "./nodes.js";
 import { commitAcknowledging, Transaction } from "./transaction.js";
 import { watchCopied, whyUnfinished } from "./unfinished.js";
 import type { Item } from "./values.js";
-
 
 /** It may be async. With `transactions`, it returns a `Transaction`, or nothing if there is nothing to write. */
 export type Handler<T = Item> = (batch: Batch<T>) => unknown;
@@ -119,7 +116,6 @@ export class Processor<T> {
         await Promise.all(this.#running);
         send(call, { pull: this.#workers });
     }
-
 
     #start(message: ConsumedBatch, call: Call): void {
         const work = this.#workOn(message, call)
