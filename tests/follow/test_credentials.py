@@ -41,6 +41,8 @@ sso_account_id = 123456789012
 sso_role_name = reader
 [profile failing]
 credential_process = no-such-program
+[profile second-try]
+credential_process = sh -c "! mkdir tried" && echo '{{"AccessKeyId": "PROCESS", "SecretAccessKey": "{SECRET}"}}'
 """
 NO_TABLE = "the source has no table"
 
@@ -58,7 +60,7 @@ class Aws(http.server.BaseHTTPRequestHandler):
 
     def assume(self, form, key):
         action, role = form["Action"], form["RoleArn"].split("/")[-1]
-        proof = form.get("WebIdentityToken") or key
+        proof = form.get("WebIdentityToken", "").strip() or key
         keys = self.issue(f"{role}-by-{proof}{form.get('ExternalId', '')}")
         members = "".join(f"<{name}>{text}</{name}>" for name, text in keys.items())
         result = f"<{action}Result><Credentials>{members}</Credentials></{action}Result>"
@@ -67,6 +69,9 @@ class Aws(http.server.BaseHTTPRequestHandler):
     def decide(self, body):
         signed = re.search(r"Credential=([^/]+)/\d+/[^/]+/([^/]+)/", self.headers.get("Authorization", ""))
         key, service = signed.groups() if signed else (None, None)
+        if b"Action=AssumeRole" in body and self.server.throttles > 0:
+            self.server.throttles -= 1
+            return 400, "<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>"
         if b"Action=AssumeRole" in body:
             return self.assume(dict(urllib.parse.parse_qsl(body.decode())), key)
         if self.path == "/container" and self.headers["Authorization"] == "password":
@@ -120,6 +125,7 @@ def mock(tls=None):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Aws) as server:
         server.calls, server.issued, server.tunnels = [], [], []
         server.lifetime, server.ahead, server.error = 3600, 0, "ResourceNotFoundException"
+        server.throttles = 0
         server.url = f"http{'s' * bool(tls)}://127.0.0.1:{server.server_port}"
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
@@ -191,7 +197,7 @@ def test_a_follower_finds_its_credentials(aws, variables, key, is_temporary):
 @pytest.mark.parametrize(
     ("variables", "words"),
     [
-        ({"AWS_PROFILE": "failing"}, "no-such-program"),
+        ({"AWS_PROFILE": "failing"}, "the credential_process has failed"),
         (CONTAINER | {"AWS_CONTAINER_AUTHORIZATION_TOKEN": "wrong"}, "403"),
         (VARIABLES | {"AWS_CA_BUNDLE": "token"}, "has no certificate"),
     ],
@@ -241,6 +247,25 @@ def test_a_node_gets_its_master_key_with_the_credentials_that_it_is_told(aws, so
     flags = ["--encryption-key", f"kms:{aws.url}#alias/absent", "--kms-credentials", source]
     assert run(aws, *serve(*flags), **VARIABLES, **CONTAINER)[0] == 2
     assert [call[:2] for call in aws.calls] == [("kms", key) for key in keys]
+
+
+@pytest.mark.parametrize(("profile", "key"), [("second-try", "PROCESS"), ("role", "reader-by-STATICagreed")])
+def test_a_node_that_starts_outlasts_a_failure_of_its_source(aws, profile, key):
+    aws.throttles = 4  # More than AWS's providers retry by themselves.
+    run(aws, *serve("--encryption-key", f"kms:{aws.url}#alias/absent", "--kms-credentials", f"profile:{profile}"))
+    assert [call[:2] for call in aws.calls] == [("kms", key)]
+
+
+def test_the_address_of_a_database_gets_no_token(aws):
+    del aws.variables["AWS_ENDPOINT_URL_STS"]
+    with mock() as database:
+        errors = follow(aws, AWS_ENDPOINT_URL=database.url, **WEB_IDENTITY)[1]
+    assert ("AWS_ENDPOINT_URL_STS" in errors, database.issued) == (True, []), errors
+
+
+def test_a_file_that_does_not_parse_is_named(aws, tmp_path):
+    (tmp_path / "config").write_text("aws_access_key_id = OUTSIDE\n")
+    assert "profiles cannot be read" in follow(aws)[1]
 
 
 def test_a_node_does_not_look_for_credentials_by_itself(aws):

@@ -4,6 +4,7 @@
 
 mod fetch;
 mod plan;
+mod process;
 
 use std::{fmt, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
@@ -91,6 +92,21 @@ pub struct Session {
     expires_ms: Option<u64>,
 }
 
+impl Session {
+    fn new(
+        id: &str,
+        secret: &str,
+        token: Option<&str>,
+        expires_ms: Option<u64>,
+    ) -> Result<Self, CredentialsError> {
+        let invalid =
+            |_| CredentialsError::Wrong("an access key has characters that it cannot have".to_owned());
+        let key = format!("{id}:{secret}").parse().map_err(invalid)?;
+        let token = token.filter(|token| !token.is_empty()).map(str::to_owned);
+        Ok(Self { key, token, expires_ms })
+    }
+}
+
 /// Gives the credentials of one source to any number of clients.
 pub struct Provider {
     origin: Origin,
@@ -107,6 +123,8 @@ struct Finder {
     network: Network,
     /// That of STS.
     region: String,
+    /// An address that must get no request for credentials.
+    barred_url: Option<String>,
 }
 
 #[derive(Default)]
@@ -133,8 +151,9 @@ impl Provider {
         Arc::new(Self { origin: Origin::Fixed(session), state: Mutex::default() })
     }
 
-    fn of_plan(plan: Plan, network: &Network, region: &str) -> Arc<Self> {
-        let finder = Finder { plan, network: network.clone(), region: region.to_owned() };
+    fn of_plan(plan: Plan, settings: &Settings, network: &Network, region: &str) -> Arc<Self> {
+        let barred_url = settings.endpoint_for_data().map(str::to_owned);
+        let finder = Finder { plan, network: network.clone(), region: region.to_owned(), barred_url };
         Arc::new(Self { origin: Origin::Found(Box::new(finder)), state: Mutex::default() })
     }
 
@@ -149,7 +168,7 @@ impl Provider {
         if let Plan::File(path) = &plan {
             fetch::of_file(path, std::fs::read_to_string(path)).map_err(|error| error.to_string())?;
         }
-        Ok(Self::of_plan(plan, network, region))
+        Ok(Self::of_plan(plan, settings, network, region))
     }
 
     /// One that looks where AWS's tools do. The machine's metadata service is asked only for a service that `is_aws`, or if a
@@ -161,8 +180,9 @@ impl Provider {
         is_aws: bool,
     ) -> Result<Arc<Self>, String> {
         match plan::usual(settings, || settings.profiles(), is_aws) {
-            Err(_) if !is_aws => Ok(Self::fixed(None)),
-            plan => Ok(Self::of_plan(plan?, network, region)),
+            // Files that do not parse may well have the key.
+            Err(_) if !is_aws => settings.profiles().map(|_| Self::fixed(None)),
+            plan => Ok(Self::of_plan(plan?, settings, network, region)),
         }
     }
 
@@ -187,7 +207,7 @@ impl Provider {
             return valid.ok_or_else(|| error.clone());
         }
         let fetched = Box::pin(fetch::fetch(finder.plan.clone(), finder)).await;
-        state.on_fetched(fetched, machine_ms()).or_else(|error| valid.ok_or(error))
+        state.on_fetched(&finder.plan, fetched, machine_ms()).or_else(|error| valid.ok_or(error))
     }
 
     /// Notes that a service calls credentials expired or unknown. Returns whether others may come.
@@ -214,6 +234,7 @@ impl Provider {
 impl State {
     fn on_fetched(
         &mut self,
+        plan: &Plan,
         fetched: Result<Session, CredentialsError>,
         now_ms: u64,
     ) -> Result<Session, CredentialsError> {
@@ -226,6 +247,8 @@ impl State {
         let session = fetched?;
         self.renewal_ms = match (session.expires_ms, &session.token) {
             (Some(expires_ms), _) => renewal_ms(now_ms, expires_ms),
+            // It may ask a person, so it runs again only when its keys are refused.
+            (None, _) if matches!(plan, Plan::Process(_)) => u64::MAX,
             // Temporary keys in a profile do not say when they expire. A tool replaces them in the file.
             (None, Some(_)) => now_ms + RENEWAL_INTERVAL.as_millis() as u64,
             (None, None) => now_ms + RENEWAL_MARGIN.as_millis() as u64,

@@ -1,4 +1,4 @@
-//! Gets credentials where a plan says. But for our own file, AWS's providers do that, over our network.
+//! Gets credentials where a plan says. But for a file and a process, AWS's providers do that, over our network.
 
 use std::{
     io,
@@ -34,6 +34,7 @@ use super::{
     CredentialsError::{self, Unavailable, Wrong},
     Finder, Session,
     plan::Plan,
+    process,
 };
 use crate::{Network, causes};
 
@@ -42,13 +43,21 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// For a request whose provider sets no time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// Errors of STS with status 400 that pass. Source: AWS STS API Reference.
+const TRANSIENT: [&str; 2] = ["<Code>Throttling</Code>", "<Code>IDPCommunicationError</Code>"];
 
 pub(super) async fn fetch(plan: Plan, finder: &Finder) -> Result<Session, CredentialsError> {
+    let fetched = timeout(FETCH_TIMEOUT, follow(plan, finder)).await;
+    fetched.map_err(|_| Unavailable("no credentials have come in time".to_owned()))?
+}
+
+async fn follow(plan: Plan, finder: &Finder) -> Result<Session, CredentialsError> {
     let had_outage = Arc::new(AtomicBool::new(false));
     // Providers keep the files that they have read, so each fetch has new ones.
     let config = config_of(finder, had_outage.clone());
     let provider: Box<dyn ProvideCredentials> = match plan {
         Plan::File(path) => return of_file(&path, tokio::fs::read_to_string(&path).await),
+        Plan::Process(command) => return process::fetch(&command).await,
         Plan::Variables => Box::new(EnvironmentVariableCredentialsProvider::new()),
         Plan::WebIdentity => {
             Box::new(WebIdentityTokenCredentialsProvider::builder().configure(&config).build())
@@ -59,19 +68,13 @@ pub(super) async fn fetch(plan: Plan, finder: &Finder) -> Result<Session, Creden
         Plan::Container => Box::new(EcsCredentialsProvider::builder().configure(&config).build()),
         Plan::Instance => Box::new(ImdsCredentialsProvider::builder().configure(&config).build()),
     };
-    let provided = timeout(FETCH_TIMEOUT, provider.provide_credentials()).await;
-    let provided = provided.map_err(|_| Unavailable("no credentials have come in time".to_owned()))?;
-    let found = provided.map_err(|error| {
+    let found = provider.provide_credentials().await.map_err(|error| {
         let why = format!("no credentials: {}", causes(&error));
         if had_outage.load(Ordering::Relaxed) { Unavailable(why) } else { Wrong(why) }
     })?;
-    let key = format!("{}:{}", found.access_key_id(), found.secret_access_key()).parse();
     let expiry = found.expiry().map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
-    Ok(Session {
-        key: key.map_err(|_| Wrong("an access key has characters that it cannot have".to_owned()))?,
-        token: found.session_token().filter(|token| !token.is_empty()).map(str::to_owned),
-        expires_ms: expiry.map(|since| since.as_millis() as u64),
-    })
+    let expires_ms = expiry.map(|since| since.as_millis() as u64);
+    Session::new(found.access_key_id(), found.secret_access_key(), found.session_token(), expires_ms)
 }
 
 /// The credentials in a file with `ID:SECRET`.
@@ -83,10 +86,12 @@ pub(super) fn of_file(path: &Path, text: io::Result<String>) -> Result<Session, 
 
 fn config_of(finder: &Finder, had_outage: Arc<AtomicBool>) -> ProviderConfig {
     let network = finder.network.clone();
+    let barred_url = finder.barred_url.clone();
     let client = http_client_fn(move |settings, _| {
         SharedHttpConnector::new(Transport {
             network: network.clone(),
             timeout: settings.read_timeout().unwrap_or(REQUEST_TIMEOUT),
+            barred_url: barred_url.clone(),
             had_outage: had_outage.clone(),
         })
     });
@@ -100,19 +105,26 @@ fn config_of(finder: &Finder, had_outage: Arc<AtomicBool>) -> ProviderConfig {
 struct Transport {
     network: Network,
     timeout: Duration,
+    barred_url: Option<String>,
     /// Whether the last request has failed in a way that passes. The providers' errors do not tell that from a refusal.
     had_outage: Arc<AtomicBool>,
 }
 
 impl Transport {
     async fn exchange(self, request: HttpRequest) -> Result<HttpResponse, BoxError> {
+        if self.barred_url.is_some_and(|url| request.uri().starts_with(&format!("{url}/"))) {
+            let advice = "unset it, or name their service in AWS_ENDPOINT_URL_STS or AWS_ENDPOINT_URL_SSO";
+            return Err(format!("AWS_ENDPOINT_URL would get the request for them: {advice}").into());
+        }
         let request = request.try_into_http1x()?;
         let request = request.map(|body| Full::new(Bytes::copy_from_slice(body.bytes().unwrap_or_default())));
         self.had_outage.store(true, Ordering::Relaxed);
         let exchanged =
             timeout(self.timeout, self.network.http.exchange(request, RESPONSE_BYTES_MAX)).await?;
         let answer = exchanged.map_err(|error| format!("the service {error}"))?;
-        self.had_outage.store(answer.status >= 429, Ordering::Relaxed);
+        let text = String::from_utf8_lossy(&answer.body);
+        let is_transient = answer.status >= 429 || TRANSIENT.iter().any(|code| text.contains(code));
+        self.had_outage.store(is_transient, Ordering::Relaxed);
         let mut response = Response::builder().status(answer.status).body(answer.body.into())?;
         *response.headers_mut() = answer.headers;
         Ok(response.try_into()?)

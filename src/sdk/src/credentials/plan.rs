@@ -13,6 +13,7 @@ pub(super) enum Plan {
     File(PathBuf),
     WebIdentity,
     Profile(String),
+    Process(String),
     Container,
     Instance,
 }
@@ -87,7 +88,16 @@ fn of_profile(name: &str, profiles: &Profiles) -> Result<Plan, String> {
     if SOURCES.iter().all(|source| profile.get(source).is_none()) {
         return Err(format!("profile {name} has no keys"));
     }
-    Ok(Plan::Profile(name.to_owned()))
+    let has_role = profile.get("role_arn").is_some();
+    if has_role && profile.get("mfa_serial").is_some() {
+        return Err(format!(
+            "profile {name} needs a code for its role: use `credential_process` in another profile"
+        ));
+    }
+    match profile.get("credential_process") {
+        Some(command) if !has_role => Ok(Plan::Process(command.to_owned())),
+        _ => Ok(Plan::Profile(name.to_owned())),
+    }
 }
 
 #[cfg(test)]
