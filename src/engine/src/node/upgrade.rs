@@ -37,6 +37,11 @@ pub(super) fn is_served(catalog: &Catalog) -> bool {
     catalog.format >= format::SERVED_MIN
 }
 
+/// Whether this is the catalog of an earlier release, and not just one that is still empty.
+pub(super) fn is_under_way(catalog: &Catalog) -> bool {
+    !catalog.nodes.is_empty() && !is_served(catalog)
+}
+
 /// Whether a command is on the way to the served format, or comes after that.
 pub(super) fn allows(catalog: &Catalog, command: &Command) -> bool {
     is_served(catalog)

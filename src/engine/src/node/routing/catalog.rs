@@ -109,6 +109,9 @@ impl Node {
             Err(Error::Unknown) => "its leader did not respond".to_owned(),
             Err(error) => error.to_string(),
         };
+        if upgrade::is_under_way(&self.catalog()) {
+            return Err(upgrade::unfinished());
+        }
         Err(Error::unavailable(format!("this node's copy of the catalog may be out of date: {cause}")))
     }
 

@@ -110,8 +110,8 @@ impl PeerService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "the node at {address} knows formats up to {supported}, and this cluster needs {required}: start it with the version of \
-             Watertable that the others run, {}",
+            "the node at {address} knows formats up to {supported}, and this cluster needs {required}: start it with \
+             Watertable {}",
             env!("CARGO_PKG_VERSION")
         )))
     }
