@@ -149,8 +149,11 @@ async fn a_lost_node_is_replaced_by_itself_and_is_an_ordinary_node_when_it_retur
     // The cluster is as strong as before: it survives the loss of another node.
     cluster.kill(2);
     workload.goes_on(2).await;
-    let (_, output) = run(&cluster, 0, &["cluster", "plan"]);
-    assert!(output.contains("no other node is alive and has room"), "{output}");
+    until("a plan that has no node for the lost replicas", async || {
+        let (_, output) = run(&cluster, 0, &["cluster", "plan"]);
+        output.contains("no other node is alive and has room").then_some(())
+    })
+    .await;
 
     cluster.start_node(1);
     cluster.start_node(2);
@@ -202,7 +205,10 @@ async fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three_while_nodes_
         assert_eq!(code, 0, "{output}");
     }
     wait_for_plan(&cluster, 0);
-    assert!(held(&cluster, [0, 3, 4]).await.iter().all(|(replicas, _)| *replicas == 10));
+    until("ten replicas on each node that is left", async || {
+        held(&cluster, [0, 3, 4]).await.iter().all(|(replicas, _)| *replicas == 10).then_some(())
+    })
+    .await;
     workload.goes_on(2).await;
     workload.stop().await.check(&verified(&client, &table.name).await, &table);
 }
