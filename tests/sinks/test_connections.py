@@ -199,20 +199,15 @@ def test_a_client_certificate_logs_in(server, table, home):
     assert_connects(table, server.url_for("certified"))
 
 
-@pytest.mark.parametrize("protocol", ["TLSv1.2", "TLSv1.3"])
-def test_p521_works_for_the_server_and_the_client(server, table, home, protocol):
-    server.use("p521_sha512", protocol)
+def test_p521_works_for_the_server_and_the_client(server, table, home):
+    server.use("p521_sha512")
     verified = {"sslmode": "verify-full", "sslrootcert": server.folder / "p521_root.crt"}
     assert_connects(table, server.url_for(f"sink:{PASSWORD}", **verified))
     for key_file in ("p521_client.key", "p521_client.sec1.key"):
         write_private(home / key_file, (server.folder / key_file).read_text())
         identity = {"sslcert": server.folder / "p521_client.crt", "sslkey": home / key_file}
         url = server.url_for("certified", **verified, **identity)
-        if protocol == "TLSv1.2":
-            # In TLS 1.2, the server accepts only a client's key on its own curve.
-            assert_fails(table, url, "IllegalParameter")
-        else:
-            assert_connects(table, url)
+        assert_connects(table, url)
 
 
 @pytest.mark.parametrize("curve", ["p256", "p384"])

@@ -9,9 +9,9 @@ use std::{fs, path::Path};
 use source::Source;
 
 /// The modules, and what each may import. Cargo keeps the packages in order; this keeps the modules. A module is either a
-/// whole package, or at the top of one of [`PACKAGES_OF_MODULES`]. Every module may import `tree`.
+/// whole package, or at the top of one of [`PACKAGES_OF_MODULES`]. Every module may import `backoff`.
 const LAYERS: &[(&str, &str)] = &[
-    ("tree", ""),
+    ("backoff", ""),
     ("distance", ""),
     ("model", "distance"),
     ("expression", "model"),
@@ -215,7 +215,7 @@ fn imports(source: &Source, module: &str, paths: Vec<(usize, String)>) -> Vec<(u
         return vec![(1, format!("give the module {module} its place in LAYERS"))];
     };
     let is_allowed =
-        |path: &str| allowed.split_whitespace().chain([module, "tree"]).any(|it| is_within(path, it));
+        |path: &str| allowed.split_whitespace().chain([module, "backoff"]).any(|it| is_within(path, it));
     let mut findings: Vec<_> = paths
         .into_iter()
         .filter(|(_, path)| !is_allowed(path))

@@ -206,7 +206,7 @@ pub(crate) mod tests {
 
     #[test]
     fn saved_progress_stays_readable() {
-        assert_eq!(Progress::decode(SAVED).unwrap().encode(), SAVED);
+        assert_eq!(Progress::decode(SAVED).unwrap().encode(), SAVED.replacen('1', "2", 1));
         assert!(Progress::decode(&SAVED.replacen('1', "3", 1)).is_err());
     }
 

@@ -49,6 +49,7 @@ pub(crate) fn cluster(nodes: u64) -> Catalog {
         lineage: Default::default(),
     };
     catalog.apply(Command::Report(groups.into_iter().map(report).collect()));
+    catalog.splits_automatically = true;
     catalog
 }
 
