@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 use watertable_core::backoff::Backoff;
-use watertable_wire::rpc::{Authorities, Connector, FRAME_BYTES_MAX, SecureConnector};
+use watertable_wire::rpc::{Authorities, Connector, FRAME_BYTES_MAX, SecureConnector, connect_within};
 
 use super::Options;
 use super::binding::Binding;
@@ -80,6 +79,7 @@ struct Dialer {
     endpoint: Endpoint,
     address: String,
     connector: Arc<dyn Connector>,
+    timeout: Duration,
 }
 
 impl Dialer {
@@ -90,11 +90,12 @@ impl Dialer {
 
     fn channel_to(&self, endpoint: &Endpoint) -> Channel {
         let (connector, address) = (self.connector.clone(), self.address.clone());
+        let timeout = self.timeout;
         endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
             let connecting = connector.connect(address.clone());
             let address = address.clone();
             async move {
-                let connected = connecting.await.map(TokioIo::new);
+                let connected = connect_within(timeout, connecting).await;
                 connected.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
             }
         }))
@@ -170,6 +171,7 @@ impl Pool {
             endpoint: self.endpoint(address)?,
             address: address.to_owned(),
             connector: self.connector.clone(),
+            timeout: self.options.connect_timeout,
         };
         Ok(Arc::new(Node {
             address: address.to_owned(),
@@ -293,7 +295,6 @@ impl Pool {
         };
         Ok(Endpoint::from_shared(format!("http://{address}"))
             .map_err(invalid)?
-            .connect_timeout(self.options.connect_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX)

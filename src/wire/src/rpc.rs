@@ -26,7 +26,8 @@ pub use cluster::{
 };
 pub use codec::Codec;
 pub use connect::{
-    Connector, FRAME_BYTES_MAX, Io, Remote, TcpConnector, channel, connect_error, describe_connect_error,
+    Connector, FRAME_BYTES_MAX, Io, Remote, TcpConnector, channel, connect_error, connect_within,
+    describe_connect_error,
 };
 pub use secret::{Presenting, Secret, SecretError, Secrets};
 pub use secure::{Authorities, ClientIdentity, SecureConnector, is_of_tls, tls_client_builder, tls_provider};

@@ -157,14 +157,23 @@ pub fn channel(connector: Arc<dyn Connector>, address: &str) -> Result<Channel, 
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
     let address = address.to_owned();
     Ok(endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
-        let connecting = connector.connect(address.clone());
-        async move { connecting.await.map(TokioIo::new) }
+        connect_within(CONNECT_TIMEOUT, connector.connect(address.clone()))
     })))
+}
+
+/// Limits the time of a channel's connector. tonic's own limit is no [`connect_error`], so a write that has never left would be
+/// reported as one that may have happened.
+pub async fn connect_within(
+    limit: Duration,
+    connecting: BoxFuture<'static, io::Result<Io>>,
+) -> io::Result<TokioIo<Io>> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
+    let connected = tokio::time::timeout(limit, connecting).await.map_err(late)?;
+    connected.map(TokioIo::new)
 }
 
 /// The first cause, if a call was not sent because there was no connection.
