@@ -42,6 +42,32 @@ def test_a_dropped_record_is_shown_until_it_is_dismissed(node, table, hook):
     assert node.metric("trigger_loss", trigger=trigger.id) == 0
 
 
+def test_deleting_a_failure_table_is_a_loss(node, table, hook):
+    hook.respond = rejecting("bad", "worse")
+    trigger = table.create_trigger(hook.url, "--retries", 0)
+    table.put("bad", "worse", "good")
+    trigger.wait_for_failures(2)
+    failures = f"{table.name}-trigger-failures"
+    assert f"Trigger {trigger.name} loses its failed records" in node.execute("table", "delete", failures, code=1).stderr
+    node.client("dynamodb").delete_table(TableName=failures)
+    assert trigger.describe()["droppedRecords"] == 2
+    assert any("keeps them nowhere: 2" in warning for warning in node.warnings_about(trigger))
+
+
+def test_the_status_names_failed_records_whose_trigger_is_gone(node, table, hook):
+    hook.respond = rejecting("bad")
+    trigger = table.create_trigger(hook.url, "--retries", 0)
+    table.put("bad")
+    trigger.wait_for_failures(1)
+    failures = f"{table.name}-trigger-failures"
+    warning = f"Table {failures} has failed records of a trigger that is gone"
+    assert warning not in node.run("cluster", "status")
+    trigger.run("delete", "--yes")
+    assert warning in node.run("cluster", "status")
+    node.run("table", "delete", failures, "--yes")
+    assert warning not in node.run("cluster", "status")
+
+
 def test_a_list_of_failures_counts_without_an_option(table, hook):
     keys = table.load(3)
 

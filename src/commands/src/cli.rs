@@ -21,6 +21,7 @@ mod delivery;
 mod demo;
 mod dev;
 mod expiry;
+mod failure_tables;
 mod follow;
 mod headings;
 mod hints;

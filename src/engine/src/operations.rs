@@ -27,6 +27,7 @@ pub mod consumers;
 mod coordinator;
 mod deletion;
 pub mod exports;
+mod failure_tables;
 pub mod files;
 pub mod indexes;
 pub mod items;

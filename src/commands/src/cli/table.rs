@@ -8,7 +8,7 @@ use watertable_core::model::{AttributeName, KeyAttribute, KeySchema, TableName};
 use watertable_terminal::consent::{require_consent, require_consent_unless};
 
 use super::{
-    Error, Global, expiry,
+    Error, Global, expiry, failure_tables,
     global::PATIENCE,
     index::{self, attribute_json},
     key,
@@ -179,8 +179,10 @@ pub(super) async fn run(global: &Global, command: Command) -> Result<(), Error> 
             {
                 return Err(error.into());
             }
+            let losses =
+                if yes { String::new() } else { failure_tables::losses_by_deletion(&client, &table).await };
             let question = format!(
-                "This deletes table {table} with all its items and indexes.\n\
+                "This deletes table {table} with all its items and indexes.\n{losses}\
                  Its backups are kept, and its stream records stay readable until their retention ends.\n\
                  This cannot be undone. `watertable restore` can bring the items back only if the table has a backup \
                  or point-in-time recovery: check with `watertable backup list {table}`."

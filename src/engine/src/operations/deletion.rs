@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 use watertable_core::{
-    catalog::{Catalog, Command, Outcome, Table, TableStatus},
+    catalog::{Catalog, Table, TableStatus},
     model::{format, id::GroupId},
 };
 
@@ -23,12 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Errors: `Unavailable` if another table may not have its part of a committed transaction yet.
-pub(super) async fn settle_transactions(
-    caller: &Guarded,
-    table: &Table,
-    deletion: &Command,
-) -> Result<(), Error> {
-    if !must_settle(&caller.node().catalog(), table, deletion) {
+pub(super) async fn settle_transactions(caller: &Guarded, table: &Table) -> Result<(), Error> {
+    if !must_settle(&caller.node().catalog(), table) {
         return Ok(());
     }
     let deadline = Instant::now() + TIMEOUT;
@@ -36,13 +32,10 @@ pub(super) async fn settle_transactions(
     settled.buffer_unordered(LOOKUPS_MAX).try_collect().await
 }
 
-fn must_settle(catalog: &Catalog, table: &Table, deletion: &Command) -> bool {
-    // A deletion that will be refused must not disturb transactions.
-    let is_refused = || matches!(catalog.clone().apply(deletion.clone()), Outcome::Refused(_));
+fn must_settle(catalog: &Catalog, table: &Table) -> bool {
     catalog.format >= format::SETTLED_DELETIONS
         && table.archiving.history.is_none()
         && catalog.status(table) != TableStatus::Creating
-        && !is_refused()
 }
 
 async fn settle(caller: &Guarded, group: GroupId, deadline: Instant) -> Result<(), Error> {

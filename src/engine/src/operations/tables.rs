@@ -334,7 +334,12 @@ pub async fn delete(caller: &Guarded, name: &str) -> Result<Table, Error> {
     let name = authorize(caller, name)?;
     let table = describe(caller, &name).await?;
     let command = || Command::DeleteTable { name: name.clone(), now_ms: caller.now_ms() };
-    settle_transactions(caller, &table, &command()).await?;
+    // A deletion that will be refused must disturb no transaction, and record no loss.
+    let is_refused = matches!(Catalog::clone(&caller.node().catalog()).apply(command()), Outcome::Refused(_));
+    if !is_refused {
+        settle_transactions(caller, &table).await?;
+        super::failure_tables::note_losses(caller, &table).await?;
+    }
     let outcome = caller.node().command(command()).await?;
     if let Outcome::Refused(refusal) = outcome { Err(refusal.into()) } else { Ok(table) }
 }

@@ -7,7 +7,7 @@ use watertable_core::model::TableName;
 use watertable_wire::rpc::wire::v1::{Finding, Severity};
 
 use super::sinks::{self, Sink};
-use crate::cli::time;
+use crate::cli::{failure_tables, time};
 
 /// How many triggers are asked for their dead letters, or their tables, at once.
 const AT_ONCE: usize = 16;
@@ -58,7 +58,23 @@ async fn of_triggers(client: &Client) -> Result<Vec<Finding>, Error> {
     });
     let states: Vec<_> = states.buffered(AT_ONCE).collect().await;
     let orphans = triggers.iter().map(|trigger| orphaned(trigger, &triggers));
-    Ok(orphans.chain(states).chain(triggers.iter().map(trigger_loss)).chain(dead_letters).flatten().collect())
+    let of_each =
+        orphans.chain(states).chain(triggers.iter().map(trigger_loss)).chain(dead_letters).flatten();
+    let abandoned = match failure_tables::abandoned(client, &triggers).await {
+        Ok(tables) => tables.iter().map(abandoned_records).collect(),
+        Err(error) => vec![unchecked("Failure tables without a trigger", &error)],
+    };
+    Ok(of_each.chain(abandoned).collect())
+}
+
+fn abandoned_records(table: &TableName) -> Finding {
+    warning(
+        format!("Table {table} has failed records of a trigger that is gone."),
+        format!(
+            "A new trigger with the same table, the same name or function, and `--on-failure table:{table}` can redrive them. \
+             `watertable table delete {table}` drops them."
+        ),
+    )
 }
 
 /// A trigger whose table is deleted.
