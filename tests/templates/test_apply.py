@@ -5,7 +5,7 @@ import json
 import boto3
 import pytest
 from harness.closed import Cluster
-from harness.served import Served, items, new_name, run
+from harness.served import KEY, Served, items, new_name, run
 
 TEMPLATE = """\
 Parameters:
@@ -150,6 +150,28 @@ def test_a_node_is_ready_once_its_template_is_applied(stack, tmp_path):
     assert not (tmp_path / "never").exists()
 
 
+def test_encryption_that_the_nodes_lack_is_refused_before_any_step(tmp_path):
+    keys = {"BillingMode": "PAY_PER_REQUEST", **KEY}
+    tables = {"Cities": keys, "Patients": keys | {"SSESpecification": {"SSEEnabled": True}}}
+    resources = {name: {"Type": "AWS::DynamoDB::Table", "Properties": table} for name, table in tables.items()}
+    template = tmp_path / "template.json"
+    template.write_text(json.dumps({"Resources": resources}))
+    with Served(tmp_path) as plain:
+        for flags in (["--dry-run"], []):
+            assert "Patients: the table asks for encryption" in plain.run("apply", template, *flags, code=2)
+        assert plain.db.list_tables()["TableNames"] == []
+
+
+def test_a_node_keeps_the_declaration_that_a_table_relies_on(tmp_path):
+    with Served(tmp_path, "--encrypted-volume") as node:
+        node.db.create_table(
+            TableName="patients", BillingMode="PAY_PER_REQUEST", SSESpecification={"Enabled": True}, **KEY
+        )
+        node.kill()
+        assert node.again().start().process.wait(20) != 0
+        assert "would now store it in the clear" in node.log()
+
+
 def test_a_closed_cluster_takes_a_template(stack, tmp_path):
     cluster = Cluster(tmp_path)
     try:
@@ -159,3 +181,14 @@ def test_a_closed_cluster_takes_a_template(stack, tmp_path):
         assert [len(json.loads(run(*words))["steps"]) for _ in range(2)] == [5, 0]
     finally:
         cluster.end()
+
+
+def test_a_deny_in_the_policy_of_a_replica_s_stream_is_not_left_out(node, tmp_path):
+    policy = {"PolicyDocument": {"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "dynamodb:GetRecords"}]}}
+    replica = {"Region": "us-east-1", "ReplicaStreamSpecification": {"ResourcePolicy": policy}}
+    table = {"TableName": new_name(), "BillingMode": "PAY_PER_REQUEST", "Replicas": [replica], **KEY}
+    resource = {"Type": "AWS::DynamoDB::GlobalTable", "Properties": table}
+    template = tmp_path / "template.json"
+    template.write_text(json.dumps({"Resources": {"Users": resource}}))
+    assert "Deny" in node.run("apply", template, code=2)
+    assert not node.exists(table["TableName"])

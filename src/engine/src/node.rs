@@ -86,6 +86,7 @@ pub(crate) use handle::NodeView;
 pub use handle::{Inventory, Node};
 pub(crate) use metrics::Metrics;
 pub(crate) use pages::Turn as ReadTurn;
+pub use protection::refusal_of_encryption;
 pub use reconcile::survivor::PartitionRecovery;
 pub(crate) use repair::indexes::note_blocked_feed;
 pub(crate) use repair::is_repair_stuck;

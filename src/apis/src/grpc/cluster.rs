@@ -332,6 +332,7 @@ fn health_out(health: Health, summary: bool) -> v1::Health {
         level: health.is_converged,
         findings: health.findings.into_iter().map(finding).collect(),
         groups: health.groups.into_iter().filter(|_| !summary).map(group).collect(),
+        unencrypted_node_ids: health.unencrypted.iter().map(|node| node.0).collect(),
     }
 }
 

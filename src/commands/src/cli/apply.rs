@@ -241,6 +241,9 @@ impl Template {
                 .iter()
                 .filter(|_| attempt == 1)
                 .for_each(|warning| tell(Event::Warning(&located(&self.path, warning))));
+            if let Some(fault) = guards::missing_encryption(global, &steps).await? {
+                return Err(self.error(Stop::Template(fault)));
+            }
             guards::check(global, mode, &mut steps, &mut tell).await?;
             for step in &steps {
                 if !step.is_record() {

@@ -36,7 +36,9 @@ pub fn assess(catalog: &Catalog, view: &ClusterView) -> Health {
         && groups.iter().all(GroupHealth::is_converged);
     let zones = zones::assess(catalog, view, &groups);
     let findings = findings::of(catalog, view, &groups, &zones);
-    Health { findings, groups, zones, is_converged: is_level }
+    let unencrypted = view.reports.iter().filter(|(_, report)| !report.is_encrypted);
+    let unencrypted = unencrypted.map(|(node, _)| *node).collect();
+    Health { findings, groups, zones, unencrypted, is_converged: is_level }
 }
 
 /// Assesses a group that belongs on the nodes `wanted`. `fits`: whether a set of voters is the right one.

@@ -274,6 +274,8 @@ pub struct Health {
     pub groups: Vec<GroupHealth>,
     /// All zones, by name.
     pub zones: Vec<ZoneHealth>,
+    /// The nodes that report that they store their data in the clear.
+    pub unencrypted: Vec<NodeId>,
     /// Whether every group has converged, and every node is alive, with a good disk and all its links.
     pub is_converged: bool,
 }

@@ -221,6 +221,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
 
     let (machine, catalog) = CatalogMachine::open(stores.catalog).map_err(unreadable_catalog)?;
     let local_catalog = check_data_directory(&identity, &log, &*stores.items, &machine, &settings)?;
+    super::protection::keep_declaration(&settings, &environment, &local_catalog.expected)?;
     raft::restore_lost_votes(&log).await.map_err(io_error("the log cannot be written"))?;
     let secrets = StartupSecrets::new(&identity, &settings, &local_catalog, &environment)?;
     let (peers, tls) = connect(&settings, &environment, secrets.local_peer(&address), catalog.clone())?;

@@ -1,6 +1,8 @@
-//! Asks for consent to the steps of a plan that cannot be undone, before any step is done.
+//! Before any step of a plan is done, finds those that the nodes would refuse, and asks for consent to those that cannot be undone.
 
 use watertable_core::model::{AttributeName, TableName};
+use watertable_engine::node::refusal_of_encryption;
+use watertable_template::Fault;
 use watertable_terminal::{
     backlog::{Backlog, NARROWED, narrows},
     consent::require_consent,
@@ -11,6 +13,18 @@ use super::{
     plan::{Risk, Step},
 };
 use crate::cli::{Error, Global, expiry};
+
+/// The refusal that a step would get because it asks for encryption. The rehearsal cannot find that, since its node is in memory.
+pub(super) async fn missing_encryption(global: &Global, steps: &[Step<'_>]) -> Result<Option<Fault>, Error> {
+    let Some(step) = steps.iter().find(|step| step.asks_for_encryption()) else { return Ok(None) };
+    let status = match global.client()?.cluster_status().await {
+        // A key may be allowed to make tables, and not to see the nodes. The node refuses the step in any case.
+        Err(error) if error.reason() == "AccessDeniedException" => return Ok(None),
+        status => status?,
+    };
+    let unencrypted = status.health.unwrap_or_default().unencrypted_node_ids;
+    Ok(unencrypted.first().and_then(|node| step.locate(&refusal_of_encryption(*node))))
+}
 
 /// Errors: the user does not agree. If nobody can be asked, such steps are removed.
 pub(super) async fn check(

@@ -105,6 +105,16 @@ impl Step<'_> {
         }
     }
 
+    /// Whether it gives a table the setting that only encrypted nodes accept.
+    pub(super) fn asks_for_encryption(&self) -> bool {
+        match &self.action {
+            Action::Table(_, _, request) | Action::Destroy(_, _, request, _) => {
+                request["SSESpecification"]["Enabled"] == true
+            }
+            _ => false,
+        }
+    }
+
     /// The table whose time to live it turns off or on.
     pub(super) fn expiring_table(&self) -> Option<&str> {
         match &self.action {
@@ -175,6 +185,11 @@ impl Step<'_> {
     /// Says where in the template a refusal comes from.
     pub(super) fn stop(&self, fault: sdk::Fault) -> Stop {
         let sdk::Fault::Refused { message, .. } = &fault else { return Stop::Call(fault) };
+        self.locate(message).map_or_else(|| Stop::Call(fault), Stop::Template)
+    }
+
+    /// A refusal with its place in the template; `None`: this step has no such place.
+    pub(super) fn locate(&self, message: &str) -> Option<Fault> {
         let (id, line) = match &self.action {
             Action::Table(table, operation, _) | Action::Destroy(table, operation, ..) => (
                 &table.id,
@@ -189,9 +204,9 @@ impl Step<'_> {
             Action::Delete(_)
             | Action::TagTable(..)
             | Action::RecordTable(..)
-            | Action::RecordTrigger(..) => return Stop::Call(fault),
+            | Action::RecordTrigger(..) => return None,
         };
-        Stop::Template(Fault { line, message: format!("{id}: {message}") })
+        Some(Fault { line, message: format!("{id}: {message}") })
     }
 }
 
