@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
         else {
             return Ok(());
         };
-        let why = "the response says that more items follow (LastEvaluatedKey, NextToken or UnprocessedKeys), and no file has them. \
+        let why = "the response says that more items follow (by LastEvaluatedKey, NextToken, has_more or the like), and no file has them. \
                    Fetch all pages, or give --partial";
         refuse(why).map_err(Error::of(&file))
     }

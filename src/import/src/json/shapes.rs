@@ -54,6 +54,17 @@ const OF_ITEMS: [&str; 12] = [
     "docs",
     "documents",
 ];
+/// How the names of members end that announce another page, unless they begin with "next".
+const OF_PAGING: [&str; 8] = [
+    "lastevaluatedkey",
+    "unprocessedkeys",
+    "continuationtoken",
+    "nextlink",
+    "hasmore",
+    "hasnext",
+    "hasnextpage",
+    "istruncated",
+];
 /// How many objects may be around an array of items.
 const WRAPPERS_MAX: usize = 3;
 
@@ -266,12 +277,30 @@ impl Shapes<'_> {
     }
 }
 
-/// Whether a response says that the table has more items than it contains.
-pub(super) fn is_partial(response: Value<'_>) -> bool {
-    let is_set = |value: Value<'_>| value.kind() == Kind::String || value.members().next().is_some();
-    ["LastEvaluatedKey", "NextToken", "UnprocessedKeys"]
-        .iter()
-        .any(|name| response.get(name).is_some_and(is_set))
+/// Whether a wrapper says that its source has more items than it contains.
+pub(super) fn is_partial(wrapper: Value<'_>) -> bool {
+    announces_more(wrapper, WRAPPERS_MAX)
+}
+
+/// Programs also put such a member into an object of its own, such as `links` or `meta`.
+fn announces_more(object: Value<'_>, depth: usize) -> bool {
+    object.members().take_while(|_| depth > 0).any(|(name, member)| {
+        (is_for_paging(&name.name()) && is_set(member)) || announces_more(member, depth - 1)
+    })
+}
+
+/// Whether a member with this name leads to the next page, or says that there is one.
+fn is_for_paging(name: &str) -> bool {
+    let letters: String = name.to_ascii_lowercase().chars().filter(char::is_ascii_alphabetic).collect();
+    letters.starts_with("next") || OF_PAGING.iter().any(|ending| letters.ends_with(ending))
+}
+
+fn is_set(value: Value<'_>) -> bool {
+    match value.kind() {
+        Kind::Object => value.members().next().is_some(),
+        Kind::Array | Kind::Null => false,
+        _ => !matches!(value.raw(), b"false" | b"0" | b"\"\""),
+    }
 }
 
 fn has_only(object: Value<'_>, is_known: impl Fn(&str) -> bool) -> bool {

@@ -90,6 +90,25 @@ fn a_model_of_workbench_has_a_schema_and_facets() {
 }
 
 #[test]
+fn one_page_of_any_program_is_refused() {
+    let page = |member: &str| read(format!(r#"{{"data":[{{"id":"a"}}],{member}}}"#));
+    for more in [
+        r#""next":"/users?page=2""#,
+        r#""nextPageToken":"x""#,
+        r#""next_page":2"#,
+        r#""has_more":true"#,
+        r#""@odata.nextLink":"x""#,
+        r#""lastEvaluatedKey":{"id":"a"}"#,
+        r#""meta":{"paging":{"next_cursor":"x"}}"#,
+    ] {
+        page(more).fails_with("--partial");
+    }
+    for last in [r#""next":null"#, r#""next_cursor":"""#, r#""has_more":false"#, r#""links":{"self":"x"}"#] {
+        assert_eq!(page(last).error, None, "{last}");
+    }
+}
+
+#[test]
 fn doubts_are_named() {
     read(r#"{"posts":[{"id":"x"}],"users":[{"id":"y"}]}"#).is_refused("--table must be one of posts, users");
     read(r#"{"data":[{"id":"x"}]}"#).says("the items are those in \"data\"");
