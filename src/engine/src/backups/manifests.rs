@@ -9,14 +9,14 @@ use tokio::{
 };
 use watertable_archive::manifest_versions;
 use watertable_core::{
-    archive::{manifest_paths, marker_path},
+    archive::{manifest_paths, marker_path, service_path},
     catalog::{
         Catalog,
-        archive::{Archive, ArchiveCommand, Backup, ManifestKind},
+        archive::{Archive, ArchiveCommand, Backup, ManifestKind, Service},
     },
     model::format,
 };
-use watertable_objects::Error;
+use watertable_objects::{Error, Store};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{RETRY_DELAY, audits::INTERVALS_MIN, marker::leave_if_outdated};
@@ -139,13 +139,30 @@ async fn write_manifests(node: &Node, catalog: &Arc<Catalog>, written: &mut Dige
             if let Some((newest, _)) = versions.last().filter(|(newest, _)| *newest > archive.version) {
                 leave_if_outdated(node, &archive.folder, *newest, None).await?;
             }
-            *written = digest;
-            let older = versions.into_iter().rev().skip(MANIFESTS_KEPT).map(|(_, path)| path);
+            let is_first_write = std::mem::replace(written, digest).is_none();
+            let mut kept: Vec<String> = versions.into_iter().rev().map(|(_, path)| path).collect();
+            let mut unwanted = kept.split_off(kept.len().min(MANIFESTS_KEPT));
+            // An earlier leader may have been of a version that stores secrets in any archive.
+            if is_exposed && is_first_write && folder == service_path(&archive.folder) {
+                unwanted.extend(with_secrets(&store, kept.into_iter().skip(1)).await);
+            }
             // Backups do not wait for that.
-            if let Err(error) = store.delete(older.collect()).await {
+            if let Err(error) = store.delete(unwanted).await {
                 node.archive().note_failure(&error);
             }
         }
     }
     Ok(())
+}
+
+/// Those of some manifests of the service that are seen to hold secrets.
+async fn with_secrets(store: &Store, paths: impl Iterator<Item = String>) -> Vec<String> {
+    let mut found = Vec::new();
+    for path in paths {
+        let Ok(content) = store.get(&path, None).await else { continue };
+        if format::decode::<Service>(&content).is_ok_and(|service| service.has_secrets()) {
+            found.push(path);
+        }
+    }
+    found
 }

@@ -42,6 +42,11 @@ impl Service {
         self.readers.values_mut().flat_map(|readers| &mut readers.triggers).for_each(remove_secrets);
         Self { keys_left_out: (count > 0).then_some(count), ..self }
     }
+
+    /// Whether it has something that [`Self::without_secrets`] leaves out.
+    pub fn has_secrets(&self) -> bool {
+        !self.keys.is_empty() || self.clone().without_secrets().readers != self.readers
+    }
 }
 
 fn remove_secrets(trigger: &mut Trigger) {
