@@ -108,6 +108,14 @@ def test_a_copy_stays_whole_while_its_source_splits_and_everything_is_killed(tmp
         until("the index has followed", lambda: copy.scan(name, IndexName="by_v") == expected)
 
 
+def test_the_copy_of_an_encrypted_table_is_not_stored_in_the_clear(source, tmp_path):
+    name = source.create(items("a"), StreamSpecification=STREAM, SSESpecification={"Enabled": True})
+    with Served(tmp_path) as plain:
+        with Follower(tmp_path, name, "--from", source.address, "--endpoint", plain.address) as follower:
+            assert "asks for encryption" in follower.ends(1)
+        assert not plain.exists(name)
+
+
 def test_a_copy_is_read_only_until_it_is_promoted(source, node, tmp_path):
     large = {"id": {"S": "large"}, "b": {"B": os.urandom(390_000)}, "set": {"NS": ["2", "1"]}}
     name = source.create([large, *items("a")], StreamSpecification=STREAM)

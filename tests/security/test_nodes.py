@@ -1,10 +1,12 @@
 """TLS, and how nodes know each other."""
 
 import concurrent.futures
+import contextlib
 import http.client
 import json
 import socket
 import ssl
+import threading
 
 import h2.connection
 import h2.events
@@ -12,6 +14,7 @@ import pytest
 import trustme
 
 from harness.closed import until
+from harness.served import Served, run
 
 NODES = "node.watertable.invalid"
 PLAIN = {"--encryption-key": None}
@@ -131,3 +134,22 @@ def test_a_certificate_is_reloaded_and_a_broken_one_is_not(own):
     node.kill()
     node.flags["--tls"] = None
     assert "has used TLS" in node.refusal()
+
+
+def test_a_command_gives_the_secret_of_a_data_directory_only_to_a_node_that_knows_it(tmp_path):
+    with Served(tmp_path) as node, socket.create_server(("127.0.0.1", 0)) as stranger:
+        secret = json.loads((node.data / "node.json").read_text())["secret"]
+        heard = bytearray()
+
+        def listen():
+            with contextlib.suppress(OSError):
+                while True:
+                    with stranger.accept()[0] as connection:
+                        connection.sendall(bytes(256))
+                        heard.extend(connection.recv(65536))
+
+        threading.Thread(target=listen, daemon=True).start()
+        address = f"127.0.0.1:{stranger.getsockname()[1]}"
+        assert "prove" in run("key", "list", "--data", node.data, "--endpoint", address, "--timeout", "2s", code=3)
+        assert heard and secret.encode() not in heard and b"HTTP/2" not in heard
+        node.run("key", "list", "--data", node.data)

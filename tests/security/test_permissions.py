@@ -21,6 +21,17 @@ def test_clients_work_unchanged(cluster, story):
     })
 
 
+def test_a_key_that_may_not_scan_loads_only_without_the_check_of_types(cluster, tmp_path):
+    cluster.table("blind")
+    key = cluster.key("blind", allow(["dynamodb:DescribeTable", "dynamodb:BatchWriteItem", "dynamodb:PutItem"]))
+    rows = tmp_path / "rows.csv"
+    rows.write_text("id,zip\na,1234\n")
+    assert "--mixed-types" in cluster.run("load", "blind", rows, key=key, fails=True)
+    assert cluster.client().scan(TableName="blind")["Count"] == 0
+    cluster.run("load", "blind", rows, "--mixed-types", key=key)
+    assert cluster.client().scan(TableName="blind")["Count"] == 1
+
+
 def test_a_key_for_one_table_or_for_reading(cluster):
     cluster.table("shop"), cluster.table("shop2")
     shop = cluster.known(cluster.run("key", "create", "shop", "-q", "--table", "shop"))

@@ -403,7 +403,7 @@ def test_a_comparison_refuses_the_name_of_another_mirror(node, postgres):
     assert f"is {table}, and not former" in node.run("sink", "verify", f"{table}=former", "--to", postgres.url, code=2)
 
 
-@pytest.mark.parametrize("action", ["CASCADE", "SET NULL"])
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL", "RESTRICT"])
 def test_a_foreign_key_that_would_change_a_mirror_stops_the_sink(node, postgres, action):
     shop = Shop(node, postgres, by_trigger=True)
     postgres.sql(f"ALTER TABLE {shop.orders} ADD FOREIGN KEY (customer) REFERENCES {shop.customers} ON DELETE {action}")

@@ -369,7 +369,7 @@ UNITS = [
     *parts("templates", ["owners"], tags=(WAITS,)),
     *parts("follow", ["follow", "cutover", "credentials", "recovery"], tags=(WAITS,)),
     whole("packages", (*PACKAGE_INPUTS, "proto"), tags=(WAITS,)),
-    *parts("deploy", ["files"], ["deploy", CONDA_VERSIONS], programs=("helm",)),
+    *parts("deploy", ["files", "upgrades"], ["deploy", CONDA_VERSIONS], programs=("helm",)),
     *parts("deploy", ["pods"]),
     *parts("triggers", ["snapshot", "addresses", "failures", "templates"]),
     *parts("triggers", ["health"], ["deploy/alerts.yaml"]),
