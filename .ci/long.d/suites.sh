@@ -165,7 +165,8 @@ run_suite() {
         ;;
     rust/slow)
         depends_on "$optimized/watertable" "${product_sources[@]}" tests/e2e
-        part "$name" cargo_test --test e2e -- --ignored
+        # The step `crashes` runs the skipped test.
+        part "$name" cargo_test --tests -- --ignored --skip nor_with_a_given_seed
         ;;
     manual/pages)
         # A link may lead to any file, so the list of all files is an input.

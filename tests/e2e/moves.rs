@@ -78,6 +78,7 @@ fn metric(cluster: &Cluster, at: usize, name: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn new_nodes_fill_once_the_planner_is_resumed() {
     let mut cluster = start(3, &[]).await;
     let table = create_table(&cluster, 5).await;

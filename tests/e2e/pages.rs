@@ -147,6 +147,7 @@ fn items_of(pages: &[Page]) -> Vec<Item> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn queries_give_the_items_of_a_key_in_order_both_ways() {
     let (cluster, client) = begin(&sample::table("first", None)).await;
     for kinds in [(KeyType::S, KeyType::N), (KeyType::N, KeyType::B), (KeyType::B, KeyType::S)] {

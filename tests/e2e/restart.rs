@@ -44,6 +44,7 @@ fn segments(data: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_single_node_killed_again_and_again_loses_nothing() {
     let (mut cluster, client, table) = begin(1, "restarted", 4).await;
     let workload = Workload::start(&client, &table, 200);

@@ -361,6 +361,7 @@ async fn take(subscription: &mut Subscription, count: usize, into: &mut Vec<(Str
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_subscription_follows_resumes_and_ends() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();

@@ -214,8 +214,9 @@ fn imports(source: &Source, module: &str, paths: Vec<(usize, String)>) -> Vec<(u
     let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
         return vec![(1, format!("give the module {module} its place in LAYERS"))];
     };
-    let is_allowed =
-        |path: &str| allowed.split_whitespace().chain([module, "backoff"]).any(|it| is_within(path, it));
+    let is_allowed = |path: &str| {
+        allowed.split_whitespace().chain([module, "backoff"]).any(|outer| is_within(path, outer))
+    };
     let mut findings: Vec<_> = paths
         .into_iter()
         .filter(|(_, path)| !is_allowed(path))
@@ -233,8 +234,10 @@ fn impurities(source: &Source) -> Vec<(usize, String)> {
         .words()
         .filter(|(_, word)| IMPURE_WORDS.contains(word))
         .map(|(line, word)| (line, word.to_owned()));
-    let paths =
-        source.paths("std").into_iter().filter(|(_, path)| IMPURE_STD.iter().any(|it| is_within(path, it)));
+    let paths = source
+        .paths("std")
+        .into_iter()
+        .filter(|(_, path)| IMPURE_STD.iter().any(|outer| is_within(path, outer)));
     words
         .chain(paths)
         .map(|(line, what)| (line, format!("{PURE} may not use {what}: pass its result as an argument")))

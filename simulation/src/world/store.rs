@@ -74,7 +74,7 @@ impl FaultyStore {
 
     /// Ends a fault.
     pub fn end(&self, fault: StoreFault) {
-        self.state.lock().1.retain(|it| *it != fault);
+        self.state.lock().1.retain(|active| *active != fault);
     }
 
     /// The way of a request, or of a response.

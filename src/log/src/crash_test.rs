@@ -412,12 +412,14 @@ fn nothing_acknowledged_is_lost_and_nothing_invented_at_any_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nor_with_another_workload_and_encryption() {
     crash_everywhere(2, Workload::encrypted);
 }
 
 /// Checks an assumption of the tests above.
 #[test]
+#[ignore = "slow"]
 fn nor_with_whole_pages() {
     crash_everywhere(3, Workload::paged);
 }

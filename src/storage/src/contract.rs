@@ -515,11 +515,11 @@ fn groups_commit_from_several_threads(subject: Subject) {
 }
 
 macro_rules! contract {
-    ($($clause:ident)*) => {
-        mod fjall { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Fjall)); })* }
-        mod redb { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Redb)); })* }
-        mod sled { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Sled)); })* }
-        mod memory { $(#[test] fn $clause() { super::$clause(super::Subject::new(super::Engine::Memory)); })* }
+    ($($(#[$mark:meta])* $clause:ident)*) => {
+        mod fjall { $(#[test] $(#[$mark])* fn $clause() { super::$clause(super::Subject::new(super::Engine::Fjall)); })* }
+        mod redb { $(#[test] $(#[$mark])* fn $clause() { super::$clause(super::Subject::new(super::Engine::Redb)); })* }
+        mod sled { $(#[test] $(#[$mark])* fn $clause() { super::$clause(super::Subject::new(super::Engine::Sled)); })* }
+        mod memory { $(#[test] $(#[$mark])* fn $clause() { super::$clause(super::Subject::new(super::Engine::Memory)); })* }
     };
 }
 
@@ -539,7 +539,7 @@ contract! {
     remove_takes_range_and_state
     reopening_finds_everything
     a_crash_leaves_a_prefix_with_all_that_was_flushed
-    more_than_the_buffers_hold
+    #[ignore = "slow"] more_than_the_buffers_hold
     groups_commit_from_several_threads
 }
 

@@ -373,6 +373,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_large_load_does_not_stop_and_is_dropped_at_once() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let lock = Arc::new(DirectoryLock::take(directory.path()).expect("it is free"));

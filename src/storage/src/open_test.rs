@@ -112,6 +112,7 @@ fn is_corrected_by_a_start(kind: usize, place: usize, places: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_wrong_byte_in_any_file_does_not_cost_the_store() {
     const PLACES: usize = 16;
     for kind in 0..4 {
@@ -127,6 +128,7 @@ fn change_file(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_byte_is_corrected_although_the_items_of_its_file_are_damaged_too() {
     // These lie in the trailer, in the table of contents, and in the metadata.
     for distance_from_end in [20, 45, 250] {

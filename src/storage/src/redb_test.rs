@@ -106,6 +106,7 @@ fn round_on(disk: &Disk) -> Result<u8, Error> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_loss_of_power_leaves_the_last_round_or_the_new_one() {
     let disk = Disk::default();
     let store = disk.open().unwrap();

@@ -166,6 +166,7 @@ async fn an_archive_of_this_version_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn every_recorded_archive_is_restored() {
     let mut files = entries(GOLDEN);
     files.retain(|path| file_name(path).starts_with("backups-"));

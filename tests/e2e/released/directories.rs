@@ -117,11 +117,13 @@ async fn a_node_with_sled_and_a_cut_catalog_log_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_encrypted_node_is_upgraded() {
     upgrade(&newest_release(), "encrypted", "encrypted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn three_nodes_of_the_newest_release_are_upgraded() {
     upgrade(&newest_release(), "cluster", "cluster").await;
 }

@@ -146,7 +146,7 @@ impl<B: StorageBackend> Sealed<B> {
 
     fn write_seals(&self) -> Result<(), BackendError> {
         let write = |place: &Mutex<Option<Box<Extent>>>| {
-            place.lock().as_mut().map_or(Ok(()), |it| it.write_seals(&self.below))
+            place.lock().as_mut().map_or(Ok(()), |extent| extent.write_seals(&self.below))
         };
         self.extents.iter().try_for_each(write)
     }

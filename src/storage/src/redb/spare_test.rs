@@ -95,6 +95,7 @@ fn set_state(items: &dyn Items, state: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_lost_block_costs_more_than_the_item_in_it() {
     let intact = Fixture::new();
     let content = fs::read(intact.path(WHOLE)).unwrap();
