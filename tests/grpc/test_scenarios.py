@@ -150,10 +150,10 @@ def test_errors_say_whether_a_write_may_have_happened(cluster, start, language):
     assert start(language, access_key="wrong:" + "s" * 40).error("put", **put) == "Rejected"
 
 
-def test_a_write_whose_handshake_gets_no_response_has_not_happened(start):
+def test_a_write_whose_handshake_gets_no_response_goes_to_another_node(cluster, start):
     with socket.create_server(("127.0.0.1", 0)) as mute:
-        agent = start("rust", [f"127.0.0.1:{mute.getsockname()[1]}"], timeout=3)
-        assert agent.error("drop", table="any") == "Unavailable"
+        agent = start("rust", [f"127.0.0.1:{mute.getsockname()[1]}", cluster.nodes[0].address])
+        assert create(agent)["table"] in agent("list")
 
 
 def test_a_key_that_may_not_describe_its_table_can_write(cluster, start, language):

@@ -226,7 +226,6 @@ def test_invalid_searches_and_definitions_are_rejected(agent):
         assert agent.error("create_vector_index", **table, vector_index=definition) == "Rejected", wrong
 
 
-@each_client
 def test_python_takes_any_sequence_of_numbers(plain_node):
     floats = numpy.array([3, 4], dtype=numpy.float32)
     vectors = [(3, 4), [Decimal(3), 4.0], array.array("f", [3, 4]), floats, list(floats), numpy.array([3, 4])]

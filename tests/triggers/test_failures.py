@@ -48,7 +48,8 @@ def test_deleting_a_failure_table_is_a_loss(node, table, hook):
     table.put("bad", "worse", "good")
     trigger.wait_for_failures(2)
     failures = f"{table.name}-trigger-failures"
-    assert f"Trigger {trigger.name} loses its failed records" in node.execute("table", "delete", failures, code=1).stderr
+    question = node.execute("table", "delete", failures, code=1).stderr
+    assert f"Trigger {trigger.name} loses its failed records" in question
     node.client("dynamodb").delete_table(TableName=failures)
     assert trigger.describe()["droppedRecords"] == 2
     assert any("keeps them nowhere: 2" in warning for warning in node.warnings_about(trigger))
