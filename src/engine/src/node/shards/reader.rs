@@ -153,11 +153,11 @@ impl Node {
             let page =
                 self.read_records(replica.group.id(), &state, RecordsRequest { cursor, ..request }).await;
             let page = match page {
-                // The log was cut while its oldest records were being read: start again at the new oldest.
-                Err(Error::Trimmed) if cursor.is_none() && published.borrow().trimmed > state.trimmed => {
+                Err(Error::Trimmed)
+                    if have_moved(&state, &published.borrow(), cursor, request.sees_backlog) =>
+                {
                     continue;
                 }
-                Err(Error::Trimmed) if published.borrow().offloaded != state.offloaded => continue,
                 page => page?,
             };
             let is_woken = request.wakes_at_any_entry && page.next != cursor;
@@ -383,6 +383,18 @@ fn as_seen(state: &PartitionState, sees_backlog: bool) -> PartitionState {
     if sees_backlog { state.clone() } else { state.visible().into_owned() }
 }
 
+/// Whether the records at a cursor have moved since a reader has `seen` the state, so that a failed read may succeed now: to the
+/// archive, or to a new trim horizon. A read is repeated without a pause, so an unchanged state must never count.
+fn have_moved(
+    seen: &PartitionState,
+    published: &PartitionState,
+    cursor: Option<Cursor>,
+    sees_backlog: bool,
+) -> bool {
+    let latest = as_seen(published, sees_backlog);
+    latest.offloaded != seen.offloaded || (cursor.is_none() && latest.trimmed > seen.trimmed)
+}
+
 /// The first and last index that may hold records of a shard now. There are none if the first is above the last.
 fn readable_range(state: &PartitionState, opened: u64, closed: Option<u64>) -> (u64, u64) {
     let first = (opened + 1).max(state.trimmed.map_or(0, |trimmed| trimmed + 1));
@@ -487,4 +499,35 @@ fn corrupt(error: Corrupt) -> Error {
 pub(crate) fn time_of(log: &log::Log, group: GroupId, index: u64) -> Result<Option<u64>, log::Error> {
     let entries = log.read(group, index, index + 1, 1)?;
     Ok(entries.first().and_then(|(_, payload)| entry::time_of(payload)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use watertable_core::{
+        model::id::HistoryId,
+        partition::{ExpiredRecords, Offload},
+    };
+
+    use super::*;
+
+    #[test]
+    fn archived_records_that_have_expired_for_a_reader_have_not_moved() {
+        let offload = Offload {
+            index: 5,
+            before_ms: 0,
+            chunked: 5,
+            folder: String::new(),
+            history: HistoryId(1),
+            earlier: Vec::new(),
+        };
+        let mut published = PartitionState::default();
+        published.offloaded = Some(Arc::new(offload));
+        let before_expiry = as_seen(&published, false);
+        published.expired.push(ExpiredRecords { index: 9, changes_end: None, before_ms: None });
+        let cursor = Some(Cursor::default());
+        assert!(have_moved(&before_expiry, &published, cursor, false));
+        assert!(!have_moved(&as_seen(&published, false), &published, cursor, false));
+    }
 }
