@@ -118,7 +118,7 @@ impl<'a> Postgres<'a> {
             let among_rows =
                 [SqlState::UNIQUE_VIOLATION, SqlState::FOREIGN_KEY_VIOLATION, SqlState::EXCLUSION_VIOLATION];
             if error.code().is_some_and(|code| among_rows.contains(code)) {
-                let advice = "In a mirror, a constraint among rows must be DEFERRABLE INITIALLY DEFERRED";
+                let advice = "In a mirror, a constraint among rows must be DEFERRABLE INITIALLY DEFERRED, and a foreign key must have NO ACTION";
                 return Err(Error::Stopped(format!("PostgreSQL: {}. {advice}", cause(&error))));
             }
             // The classes of data, of constraints, of limits, and of what a trigger raises.
