@@ -12,6 +12,7 @@ use crate::support::wire::{field, join, number};
 use crate::support::workload::Workload;
 
 const LINK_MARK: u8 = 0xf7;
+const CHALLENGE_MARK: u8 = 0xf8;
 const TABLE: &str = "linked";
 const SECRET: &str = "the-secret-of-this-cluster";
 
@@ -53,16 +54,40 @@ async fn nodes_with_different_numbers_of_threads_link_up_again_after_a_failover(
     }
 }
 
+async fn peek(stream: &TcpStream) -> std::io::Result<u8> {
+    let mut next = [0];
+    stream.peek(&mut next).await?;
+    Ok(next[0])
+}
+
+/// Passes on a challenge or its proofs: `head_bytes`, a count in one byte, and so many elements.
+async fn pass_counted(
+    from: &mut TcpStream,
+    to: &mut TcpStream,
+    head_bytes: usize,
+    element_bytes: usize,
+) -> std::io::Result<()> {
+    let mut message = vec![0; head_bytes + 1];
+    from.read_exact(&mut message).await?;
+    let count = usize::from(message[head_bytes]);
+    message.resize(head_bytes + 1 + count * element_bytes, 0);
+    from.read_exact(&mut message[head_bytes + 1..]).await?;
+    to.write_all(&message).await
+}
+
 /// Passes connections on to a node, but closes those that begin as links do.
-async fn pass_only_http(listener: TcpListener, node: String) {
+async fn refuse_links(listener: TcpListener, node: String) {
     let mut connections = JoinSet::new();
     while let Ok((mut client, _)) = listener.accept().await {
         let node = node.clone();
         connections.spawn(async move {
-            let mut first = [0];
-            client.peek(&mut first).await?;
-            if first != [LINK_MARK] {
-                copy_bidirectional(&mut client, &mut TcpStream::connect(node).await?).await?;
+            let mut node = TcpStream::connect(node).await?;
+            if peek(&client).await? == CHALLENGE_MARK {
+                pass_counted(&mut client, &mut node, 33, 1).await?;
+                pass_counted(&mut node, &mut client, 0, 32).await?;
+            }
+            if peek(&client).await? != LINK_MARK {
+                copy_bidirectional(&mut client, &mut node).await?;
             }
             std::io::Result::Ok(())
         });
@@ -71,13 +96,13 @@ async fn pass_only_http(listener: TcpListener, node: String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn nodes_behind_proxies_that_pass_only_http_work_without_links() {
+async fn nodes_behind_proxies_that_refuse_links_work_without_links() {
     let mut cluster = Cluster::unstarted(3).await;
     let mut proxies = JoinSet::new();
     for node in &mut cluster.nodes {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         node.flags = vec!["--advertise".to_owned(), listener.local_addr().unwrap().to_string()];
-        proxies.spawn(pass_only_http(listener, node.address.clone()));
+        proxies.spawn(refuse_links(listener, node.address.clone()));
     }
     cluster.start_all().await;
     let client = cluster.client();

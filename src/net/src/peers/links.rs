@@ -5,7 +5,7 @@
 //! an entry wakes only one thread on each.
 //!
 //! Links are only a shortcut. The gRPC stream introduces the nodes and carries the pings, so those never wait behind an entry. All
-//! links end with that stream. Without a link, messages and calls take the streams. That is so behind a proxy that passes only HTTP.
+//! links end with that stream. Without a link, messages and calls take the streams.
 
 use std::{
     io,
