@@ -495,7 +495,7 @@ async fn no_two_series_have_the_same_labels_after_a_table_is_created_again() {
         drop(client.consume(open(&second, name, ConsumerStart::TrimHorizon)).await.expect("it joins"));
     }
     let metrics = until("the lags being measured", async || {
-        Some(cluster.nodes[0].http("/metrics")).filter(|text| text.contains("{consumer=\"last\""))
+        Some(cluster.nodes[0].http("/metrics")).filter(|text| text.contains("lag_seconds{consumer=\"last\""))
     })
     .await;
     let samples = metrics.lines().filter(|line| line.starts_with("watertable_"));

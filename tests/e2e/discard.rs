@@ -84,7 +84,7 @@ async fn only_a_stopped_consumer_that_lacks_records_has_a_gap_after_a_discard() 
     must("consumer read orders behind --until-idle");
     client.put_item(&table, &sample::airport(20), WriteOptions::default()).await.expect("an item is put");
     must("consumer read orders done --until-idle");
-    must("stream disable orders");
+    must("stream disable orders --yes");
     must("stream discard orders --yes");
     until("the stream being gone", async || {
         client.list_streams(Some(&table)).await.ok()?.is_empty().then_some(())

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::support::cluster::{Cluster, Node, PATIENCE, until};
-use crate::support::sample::{self, key, table_name};
+use crate::support::cluster::{Cluster, Node, until};
+use crate::support::sample::{self, key};
 use watertable::client::WriteOptions;
 use watertable::model::TableName;
 
@@ -111,7 +111,7 @@ async fn is_threefold(cluster: &Cluster, name: &TableName) -> bool {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_second_node_is_no_danger_and_with_a_third_any_may_die() {
+async fn a_second_node_gets_a_copy_and_with_a_third_any_may_die() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_of(0);
     let table = sample::table("grown", None);
@@ -124,35 +124,14 @@ async fn a_second_node_is_no_danger_and_with_a_third_any_may_die() {
         status.replicas.first().filter(|catalog| catalog.applied_index > 0).map(|_| ())
     })
     .await;
-    // Tables are placed on both nodes. Creating them takes so long that the catalog's leader considers several times
-    // what to do with the second node: it must not add replicas.
-    let mut held = 0;
-    for at in 0..12 {
-        let more = sample::table(&format!("more-{at}"), None);
-        client.create_table(&more).await.expect("a table is created");
-        let table = client.wait_active(&more.name, PATIENCE).await.expect("it gets into use");
-        assert!(table.partitions.iter().all(|partition| partition.replicas.len() == 1), "{table:?}");
-        held += table.partitions.iter().filter(|it| it.replicas[0].0 == 2).count();
-        client.put_item(&more.name, &key("x"), WriteOptions::default()).await.expect("a write");
-        if at < 11 {
-            client.delete_table(&more.name).await.expect("it is deleted");
-        }
-    }
-    assert!(held > 0, "the second node is used");
-    client.delete_table(&table_name("more-11")).await.expect("it is deleted");
-    cluster.kill(second);
-    client
-        .put_item(&table.name, &key("late"), WriteOptions::default())
-        .await
-        .expect("the first node goes on");
-    until("the second node counting as dead", async || {
-        let nodes = cluster.status(0).await?.nodes;
-        (nodes.iter().filter(|node| node.alive).count() == 1).then_some(())
+    until("two copies of the table", async || {
+        let partitions = client.describe_table(&table.name).await.ok()?.partitions;
+        let is_level = cluster.status(0).await?.health?.level;
+        (is_level && partitions.iter().all(|partition| partition.replicas.len() == 2)).then_some(())
     })
     .await;
-    let alone = sample::table("alone", None);
-    client.create_table(&alone).await.expect("also with new tables");
-    client.wait_active(&alone.name, PATIENCE).await.expect("they get into use");
+    client.put_item(&table.name, &key("late"), WriteOptions::default()).await.expect("a write");
+    cluster.kill(second);
 
     cluster.start_node(second);
     cluster.join();

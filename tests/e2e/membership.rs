@@ -49,7 +49,7 @@ async fn a_cluster_that_cannot_write_says_so_everywhere() {
     assert!(critical.starts_with("HTTP/1.1 200"), "the node itself answers: {critical}");
     let (code, said) = run(&cluster, 0, &["cluster", "status"]);
     let first_problem = said.lines().find_map(|line| line.strip_prefix("PROBLEM: "));
-    assert_eq!((code, first_problem), (0, Some(sentence)), "{said}");
+    assert_eq!((code, first_problem), (1, Some(sentence)), "{said}");
     assert!(said.lines().any(|line| line == "The cluster has a problem."), "{said}");
     let (code, said) = run(&cluster, 0, &["cluster", "status", "--wait=1s"]);
     assert_eq!(code, 1, "{said}");

@@ -295,13 +295,16 @@ async fn stopped_readers_that_have_read_a_stream_lose_nothing_when_it_is_removed
     .await;
     assert_eq!(client.trigger(&id).await.expect("a trigger").lost_millis, None);
     assert!(!client.consumer(&table, "done").await.expect("a consumer").gap);
-    let output = must(&cluster, &["consumer", "read", "orders", "behind", "--until-idle"]);
-    assert!(output.contains("a stream was removed before all its changes were read"), "{output}");
+    let (code, output) = run(&cluster, 0, &["consumer", "read", "orders", "behind", "--until-idle"]);
+    assert!(
+        code == 1 && output.contains("a stream was removed before all its changes were read"),
+        "{output}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn records_from_before_a_long_retention_are_given_up_or_reported_as_lost() {
+async fn records_from_before_a_long_retention_are_kept() {
     let flags = ["--local-retention", &format!("{RETENTION_MS}ms"), "--archive-interval", "1s"];
     let (cluster, mut clock) = Clock::start_cluster_with(1, &flags).await;
     let client = cluster.client();
@@ -313,7 +316,9 @@ async fn records_from_before_a_long_retention_are_given_up_or_reported_as_lost()
         let target = format!("{}?{name}", broken.url);
         triggers::create(&client, &triggers::new(&table, &target, settings)).await.trigger_id
     };
+    let other = short_lived(&client, &cluster, "other").await;
     triggers::put(&client, &table, "earlier", 0).await;
+    triggers::put(&client, &other, "earlier", 0).await;
     must(&cluster, &["stream", "retention", "orders", "7d"]);
     triggers::put(&client, &table, "later", 0).await;
     create("reporting", &destination).await;
@@ -325,14 +330,15 @@ async fn records_from_before_a_long_retention_are_given_up_or_reported_as_lost()
     .await;
 
     clock.pass_retention();
-    until("a record being given up", async || destination.calls().pop()).await;
-    let lost = until("the loss being shown beside the failure", async || {
-        client.trigger(&stuck).await.ok().filter(|it| it.last_result.contains("older than"))
-    })
-    .await;
-    assert!(lost.last_result.contains("500") && lost.shards[0].lag_millis > Some(RETENTION_MS), "{lost:?}");
-    let arn = arn_of(&client, &table).await;
-    assert_eq!(resume(&client, &arn, Start::TrimHorizon, &mut Positions::new()).await.expect("it reads"), 1);
+    let count = async |table| {
+        let arn = arn_of(&client, table).await;
+        resume(&client, &arn, Start::TrimHorizon, &mut Positions::new()).await.ok()
+    };
+    until("the record of the other table being trimmed", async || (count(&other).await? == 0).then_some(()))
+        .await;
+    assert_eq!(count(&table).await, Some(2));
+    assert_eq!(client.trigger(&stuck).await.expect("a trigger").lost_millis, None);
+    assert!(destination.calls().is_empty(), "no record is given up");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -591,7 +591,7 @@ async fn what_is_trimmed_meanwhile_is_told_of() {
     assert_eq!(function.delivered("id", "n")["key"], [0, 2]);
     until("a person being told", async || {
         let shown = client.trigger(&trigger.trigger_id).await.expect("there");
-        shown.shards[0].last_error.as_deref()?.contains("retention").then_some(())
+        shown.shards[0].last_error.as_deref()?.contains("were trimmed").then_some(())
     })
     .await;
 }
