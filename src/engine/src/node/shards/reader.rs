@@ -522,8 +522,7 @@ mod tests {
             history: HistoryId(1),
             earlier: Vec::new(),
         };
-        let mut published = PartitionState::default();
-        published.offloaded = Some(Arc::new(offload));
+        let mut published = PartitionState { offloaded: Some(Arc::new(offload)), ..Default::default() };
         let before_expiry = as_seen(&published, false);
         published.expired.push(ExpiredRecords { index: 9, changes_end: None, before_ms: None });
         let cursor = Some(Cursor::default());
