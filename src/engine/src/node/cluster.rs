@@ -1,14 +1,10 @@
 //! The cluster as one node sees it, and the state of this node's groups: the source of the cluster's health, its status
 //! and the simulator's invariants.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
 
 use bytes::Bytes;
-use tokio::time::Instant;
 use watertable_core::{
     catalog::{Catalog, Command, MemberCommand, REPLICAS, Share},
     health::{ClusterView, Health, NodeReport, ReplicaReport, assess},
@@ -35,9 +31,6 @@ use crate::telemetry::{FunctionCall, LoadSample, duration_gauge, gauge, render_p
 
 /// The health of more partitions than this is not assessed on the threads of Raft.
 const ASSESSED_INLINE_MAX: usize = 500;
-/// How long a new table waits for the voters of a new cluster, and how often it looks.
-const VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
-const VOTERS_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Node {
     /// The cluster's id.
@@ -167,27 +160,24 @@ impl Node {
         self.assess_health(true, self.is_encrypted()).await
     }
 
-    /// Waits until the catalog has as many voters as a new partition gets replicas. The nodes of a new cluster vote a moment after
-    /// they have joined. Until then, the loss of the first node would leave all tables without a catalog.
-    pub(crate) async fn require_voters(&self) -> Result<(), Error> {
+    /// Waits until no other cluster can still claim this node. Errors: one has.
+    pub(crate) async fn require_own_cluster(&self) -> Result<(), Error> {
         self.await_objections().await;
         if self.is_misplaced() {
             return Err(Error::unavailable("this node is in the wrong cluster, and stops"));
         }
-        let has_voters = || {
-            let catalog = self.catalog();
-            let usable =
-                catalog.nodes.keys().filter(|node| self.is_up(**node) && !catalog.leaving.contains(*node));
-            self.catalog_group().status().voters.len() > 1 || usable.count() < REPLICAS
-        };
-        let deadline = Instant::now() + VOTERS_TIMEOUT;
-        while !has_voters() {
-            if Instant::now() >= deadline {
-                return Err(Error::unavailable("the new nodes do not vote in the catalog yet"));
-            }
-            tokio::time::sleep(VOTERS_POLL_INTERVAL).await;
-        }
         Ok(())
+    }
+
+    /// Whether a new table would have three replicas while the catalog depends on one node. The nodes of a new cluster vote a
+    /// moment after they have joined. Only the catalog's leader can tell: a new node has not met the others yet.
+    pub(super) fn lacks_voters(&self) -> bool {
+        let catalog = self.catalog();
+        let usable =
+            catalog.nodes.keys().filter(|node| self.is_up(**node) && !catalog.leaving.contains(*node));
+        let has_single_voter =
+            self.catalog_group().status().majorities.iter().any(|voters| voters.len() == 1);
+        has_single_voter && usable.count() >= REPLICAS
     }
 
     /// The nodes that respond, and store their data in the clear.

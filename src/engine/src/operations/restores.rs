@@ -244,7 +244,7 @@ pub(super) async fn start_job(
     };
     if let Some(target) = job.task.target() {
         node.require_encryption(target.definition.options.encryption.as_ref()).await?;
-        node.require_voters().await?;
+        node.require_own_cluster().await?;
     }
     let table = job.task.target().map(|target| create(&target.definition)).transpose()?;
     node.archive_command(ArchiveCommand::StartJob { id, job: job.into(), table }).await?;

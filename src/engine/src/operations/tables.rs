@@ -71,7 +71,7 @@ pub async fn create(caller: &Guarded, table: NewTable) -> Result<Table, Error> {
     let retention_ms = if table.retention_ms == 0 { RETENTION_MS } else { table.retention_ms };
     let is_long = retention::is_long(caller, retention_ms)?;
     caller.node().require_encryption(table.options.encryption.as_ref()).await?;
-    caller.node().require_voters().await?;
+    caller.node().require_own_cluster().await?;
     let mut options = table.options;
     if options.billing == Billing::OnDemand {
         options.on_demand_ms = Some(caller.now_ms());

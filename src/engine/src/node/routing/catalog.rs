@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use watertable_core::{
-    catalog::{Catalog, Command, Outcome, Refusal},
+    catalog::{Catalog, Command, IndexCommand, Outcome, Refusal, VectorCommand, archive::ArchiveCommand},
     model::id::GroupId,
 };
 
@@ -33,9 +33,26 @@ pub(super) fn no_catalog_leader() -> Error {
     Error::unavailable("the catalog has no leader at the moment")
 }
 
+fn creates_table(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CreateTable { .. }
+            | Command::Index(
+                IndexCommand::CreateTable { .. } | IndexCommand::Vector(VectorCommand::CreateTable { .. })
+            )
+            | Command::Archive {
+                command: ArchiveCommand::CreateTable(_) | ArchiveCommand::StartJob { table: Some(_), .. },
+                ..
+            }
+    )
+}
+
 /// Responds with the outcome, and the index of the command's entry.
 impl CatalogRequest for Command {
     async fn handle(self, node: &Node, _: u64) -> Result<(Outcome, u64), Error> {
+        if creates_table(&self) && node.lacks_voters() {
+            return Err(Error::unavailable("the new nodes do not vote in the catalog yet"));
+        }
         // A node with a slow disk gets no new replicas, but what it has is not lost.
         let absent =
             if matches!(self, Command::Member(_)) { node.dead_nodes() } else { node.nodes_out_of_service() };
