@@ -338,7 +338,7 @@ async fn records_from_before_a_long_retention_are_kept() {
         .await;
     assert_eq!(count(&table).await, Some(2));
     assert_eq!(client.trigger(&stuck).await.expect("a trigger").lost_millis, None);
-    assert!(destination.calls().is_empty(), "no record is given up");
+    assert!(destination.calls().is_empty(), "no record is discarded");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
