@@ -266,6 +266,10 @@ def test_the_address_of_a_database_gets_no_token(aws):
 def test_a_file_that_does_not_parse_is_named(aws, tmp_path):
     (tmp_path / "config").write_text("aws_access_key_id = OUTSIDE\n")
     assert "profiles cannot be read" in follow(aws)[1]
+    # The region is looked for first.
+    del aws.variables["AWS_REGION"]
+    flags = ["--encryption-key", f"kms:{aws.url}#alias/absent", "--kms-credentials", "profile:keys"]
+    assert "profiles cannot be read" in run(aws, *serve(*flags))[1]
 
 
 def test_a_node_does_not_look_for_credentials_by_itself(aws):

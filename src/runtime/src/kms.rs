@@ -74,7 +74,10 @@ impl<'a> Kms<'a> {
         }
         let settings = Settings::of_process();
         let profile = if let CredentialSource::Profile(name) = source { Some(name.as_str()) } else { None };
-        let region = endpoints::region_in(url).map(str::to_owned).or_else(|| settings.region(profile));
+        let region = match endpoints::region_in(url) {
+            Some(region) => Some(region.to_owned()),
+            None => settings.region(profile).map_err(io::Error::other)?,
+        };
         let region = region.ok_or_else(|| io::Error::other("the variable AWS_REGION is not set"))?;
         let network = Network::new(environment.connector.clone(), &settings).map_err(io::Error::other)?;
         let credentials =

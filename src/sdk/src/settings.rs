@@ -59,13 +59,13 @@ impl Settings {
         loaded.map_err(|error| format!("AWS's profiles cannot be read: {}", crate::causes(&error)))
     }
 
-    /// The region that the variables name, or else the profile.
-    pub fn region(&self, profile: Option<&str>) -> Option<String> {
-        let name = profile.unwrap_or(self.default_profile());
-        let of_profile = || self.profiles().ok()?.get_profile(name)?.get("region").map(str::to_owned);
-        self.variable("AWS_REGION")
-            .or(self.variable("AWS_DEFAULT_REGION"))
-            .map(str::to_owned)
-            .or_else(of_profile)
+    /// The region that the variables name, or else the profile. Errors: the profiles are needed, and do not parse.
+    pub fn region(&self, profile: Option<&str>) -> Result<Option<String>, String> {
+        if let Some(region) = self.variable("AWS_REGION").or(self.variable("AWS_DEFAULT_REGION")) {
+            return Ok(Some(region.to_owned()));
+        }
+        let profiles = self.profiles()?;
+        let profile = profiles.get_profile(profile.unwrap_or(self.default_profile()));
+        Ok(profile.and_then(|profile| profile.get("region")).map(str::to_owned))
     }
 }

@@ -40,15 +40,18 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    fn region(&self, settings: &Settings) -> Option<String> {
-        self.region.clone().or_else(|| settings.region(self.profile.as_deref()))
+    fn region(&self, settings: &Settings) -> Result<Option<String>, Error> {
+        match &self.region {
+            Some(region) => Ok(Some(region.clone())),
+            None => settings.region(self.profile.as_deref()).map_err(Error::Invalid),
+        }
     }
 
     fn url(&self, given: &str) -> Result<String, Error> {
         let missing = || Error::Invalid("AWS needs a region: give --region".to_owned());
         Ok(match given {
             "aws" => {
-                endpoints::of_service("dynamodb", &self.region(&Settings::of_process()).ok_or_else(missing)?)
+                endpoints::of_service("dynamodb", &self.region(&Settings::of_process())?.ok_or_else(missing)?)
             }
             _ if endpoints::is_of_aws(given) && !given.contains("://") => format!("https://{given}"),
             _ => given.to_owned(),
@@ -70,7 +73,8 @@ impl Ends {
         let usual = Network::new(Arc::new(TcpConnector), &settings).map_err(Error::Invalid)?;
         let aws = addresses[0].iter().find(|url| endpoints::is_of_aws(url));
         let named = aws.and_then(|url| endpoints::region_in(url)).map(str::to_owned);
-        let region = named.or_else(|| self.region(&settings)).unwrap_or_else(|| sdk::REGION.to_owned());
+        // Other servers take any region. If the credentials need the profiles, their error follows below.
+        let region = named.or_else(|| self.region(&settings).ok()?).unwrap_or_else(|| sdk::REGION.to_owned());
         let credentials = match (&global.access_key, &self.profile) {
             (Some(key), _) => Ok(Provider::fixed(Some(key.clone()))),
             (None, Some(name)) => {
