@@ -1,8 +1,10 @@
 """`restore --with-keys`, who may restore triggers and keys, and how the archive protects their secrets."""
 
+import contextlib
 import stat
 
 from harness.closed import allow, document
+from harness.nodes import until
 from harness.served import Served, fails
 from service import key_source
 
@@ -208,3 +210,22 @@ def test_the_secret_of_a_deleted_key_leaves_the_archive_with_the_older_manifests
         node.run("backup", "create", "users", *signed)
         node.kill()
         assert readable([secret], node.data / "archive") == []
+
+
+def test_older_manifests_with_secrets_leave_a_shared_archive_without_a_key(tmp_path, archive):
+    with Served(tmp_path / "node", "--archive-interval", "300ms") as node:
+        node.run("table", "create", "users", "--key", "id:S")
+        key = node.run("key", "create", "admin", "--quiet").strip()
+        node.run("backup", "create", "users", "--access-key", key)
+    secret = key.split(":")[1]
+    (node.data / "archive").rename(archive)
+    assert readable([secret], archive) == [secret]
+
+    def is_gone():
+        # The node may delete a file while it is searched.
+        with contextlib.suppress(FileNotFoundError):
+            return readable([secret], archive) == []
+
+    with node.again("--archive", archive, "--archive-interval", "300ms"):
+        node.run("backup", "create", "users", "--access-key", key)
+        until("the secret leaving the archive", is_gone)
