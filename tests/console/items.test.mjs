@@ -140,6 +140,8 @@ test("items are edited in place, duplicated, imported and deleted together", asy
     await page.getByText("12000 with --decimal comma").waitFor();
     await page.getByLabel("Decimal").fill("comma");
     await page.getByLabel("Decimal").blur();
+    await page.getByText("line 2 has the same key").waitFor();
+    await page.getByLabel("keep the last one").check();
     await page.getByText("1 of 2 rows replace an earlier one").waitFor();
     await page.getByLabel("Type of code").selectOption("S");
     await cell(page, "as given").waitFor();

@@ -69,3 +69,28 @@ test("the plan explains each conflict, and the option puts back the prices of it
     await stage.browser.picture(page, "undo-by-attribute");
     assert.deepEqual(await contents(), { quiet: [12, 100], sold: [12, 99], corrected: [3, 100] });
 });
+
+test("an undo is taken back only on purpose", async () => {
+    const fromMs = await mark();
+    await put("quiet", 1, 100);
+    const damagedMs = await mark();
+    const { Table } = await ask("DescribeTable", { TableName });
+    const openUndo = async (from, to) => {
+        const place = `streams/${encodeURIComponent(Table.LatestStreamArn)}?all&from=${from}&to=${to}`;
+        const page = await stage.browser.open(`${stage.cluster.origins[0]}/console/#/${place}`);
+        await press(page, "Undo these changes…");
+        return page;
+    };
+    const first = await openUndo(fromMs, damagedMs);
+    await press(first, "Put back 1 item");
+    await first.getByText("The changes are undone.").waitFor();
+    assert.deepEqual((await contents()).quiet, [12, 100]);
+
+    const second = await openUndo(damagedMs, await mark());
+    await second.getByText("the range has a write of an earlier undo").waitFor();
+    assert.ok(await second.getByRole("button", { name: "Put back", exact: true }).isDisabled());
+    await second.getByLabel("Also take back the writes of an earlier undo").check();
+    await press(second, "Put back 1 item");
+    await second.getByText("The changes are undone.").waitFor();
+    assert.deepEqual((await contents()).quiet, [1, 100]);
+});

@@ -180,3 +180,35 @@ async fn the_console_gets_the_items_of_a_file_in_pages() {
         "the first page checks all of the file"
     );
 }
+
+#[tokio::test]
+async fn the_console_refuses_what_load_refuses() {
+    let cluster = Cluster::start(1).await;
+    cluster.client().create_table(&table("teas", None)).await.expect("a table");
+    succeeds(&cluster, r#"item put teas {"id":"a","zip":"01067","price":7}"#);
+    let read = |content: &str, setting: &str, value: Value| {
+        let mut request =
+            json!({ "TableName": "teas", "FileName": "f.csv", "Content": STANDARD.encode(content) });
+        request[setting] = value;
+        cluster.nodes[0].dynamodb("ReadFile", &request.to_string())
+    };
+    for (content, setting, flag) in [
+        ("id,price\nb,1\nb,2\n", "LastWins", "--last-wins"),
+        ("id,price,zip\nb,1,x\nc,2", "Partial", "--partial"),
+        ("id,price\nb,free\n", "MixedTypes", "--mixed-types"),
+    ] {
+        let (status, refusal) = read(content, setting, json!(false));
+        assert!(status == 400 && refusal["message"].as_str().expect("a message").contains(flag), "{refusal}");
+        assert_eq!(read(content, setting, json!(true)).0, 200, "{flag}");
+    }
+
+    let zips = "id,zip\nb,10115\nc,20095\n";
+    let (_, first) = read(zips, "Start", json!(0));
+    assert_eq!(first["Requests"][1]["PutRequest"]["Item"]["zip"], json!({ "S": "20095" }));
+    let request = json!({
+        "TableName": "teas", "FileName": "f.csv", "Content": STANDARD.encode(zips),
+        "Start": 1, "TextColumns": first["TextColumns"],
+    });
+    let (_, later) = cluster.nodes[0].dynamodb("ReadFile", &request.to_string());
+    assert_eq!(later["Requests"][0], first["Requests"][1], "all pages have the same types");
+}

@@ -1,5 +1,6 @@
 """What keys may do, their life, and the record of it."""
 
+import base64
 import json
 import os
 import subprocess
@@ -7,7 +8,7 @@ import subprocess
 import pytest
 from botocore.exceptions import ClientError
 
-from harness.closed import ARN, PATIENCE_SECONDS, allow, code, document, until
+from harness.closed import ARN, PATIENCE_SECONDS, allow, code, document, signed, until
 
 DENIED = "AccessDeniedException"
 
@@ -30,6 +31,21 @@ def test_a_key_that_may_not_scan_loads_only_without_the_check_of_types(cluster, 
     assert cluster.client().scan(TableName="blind")["Count"] == 0
     cluster.run("load", "blind", rows, "--mixed-types", key=key)
     assert cluster.client().scan(TableName="blind")["Count"] == 1
+
+
+def test_the_console_s_import_tells_no_types_to_a_key_that_may_not_scan(cluster):
+    cluster.table("unseen")
+    key = cluster.key("importer", allow(["dynamodb:BatchWriteItem"]))
+    node = cluster.nodes[0]
+    headers = {"content-type": "application/x-amz-json-1.0", "x-amz-target": "WatertableConsole.ReadFile"}
+
+    def read(**settings):
+        content = base64.b64encode(b"id,zip\na,1234\n").decode()
+        body = json.dumps({"TableName": "unseen", "FileName": "rows.csv", "Content": content, **settings}).encode()
+        return node.http("POST", "/", body, signed(key, "dynamodb", "POST", node.url, body, headers))[1]
+
+    assert "may not scan" in read()
+    assert json.loads(read(MixedTypes=True))["Items"] == 1
 
 
 def test_a_key_for_one_table_or_for_reading(cluster):

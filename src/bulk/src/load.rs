@@ -1,23 +1,20 @@
 //! `load`: writes the items of files into a table. One thread reads (`reading`), another sends batches (`writer`).
 
-mod present_types;
 mod reading;
 mod rejects;
-mod repeats;
 mod summary;
 mod writer;
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use futures::future::LocalBoxFuture;
 use indicatif::ProgressBar;
 use rejects::Rejects;
-use repeats::{Repeat, Repeats};
 use summary::Summary;
-use watertable_client::{Client, Index, IndexKind, NewTable, VectorIndex};
+use watertable_client::{Client, Index, IndexKind, NewTable, Scan, VectorIndex};
 use watertable_core::model::{KeyAttribute, KeySchema, TableName};
 use watertable_import::{
-    self as import, Column, ColumnType, Decimal, Encoding, Entry, Event, Options, Schema, Source,
+    self as import, Column, ColumnType, Decimal, Encoding, Entry, Event, Options, Repeats, Schema, Source,
 };
 use writer::Writer;
 
@@ -118,8 +115,6 @@ struct Spreadsheet {
 }
 
 const HEADING: &str = "Spreadsheets";
-const REPEAT_ADVICE: &str =
-    "if the table needs a sort key, delete it and load with --sort; --last-wins keeps the last row";
 
 /// Loads a file, and prints a summary.
 pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
@@ -139,13 +134,13 @@ async fn load(global: &Global, arguments: Arguments) -> Result<(), Error> {
     let bar = progress(global.output, source.bytes(), template);
     let mut options = arguments.options(table.as_ref(), &vector_indexes);
     if exists && !arguments.mixed_types {
-        options.present_types = present_types::sample(&client, &arguments.table).await?;
+        options.present_types = present_types(&client, &arguments.table).await?;
     }
     let mut chunks = reading::start(source, options, bar.clone())?;
     let mut load = Load {
         summary: Summary::new(arguments.table.clone(), arguments.dry_run),
         rejects: Rejects::new(arguments.skip_bad.clone(), arguments.dry_run, bar.clone()),
-        repeats: (!arguments.last_wins).then(Repeats::new),
+        repeats: (!arguments.last_wins).then(Repeats::default),
         writer: None,
         columns: None,
         output: global.output,
@@ -212,6 +207,16 @@ impl Arguments {
     }
 }
 
+async fn present_types(client: &Client, table: &TableName) -> Result<BTreeMap<String, &'static str>, Error> {
+    match client.scan(table, Scan { limit: Some(import::TYPE_SAMPLE_ITEMS), ..Scan::default() }).await {
+        Ok(page) => Ok(import::uniform_types(&page.items)),
+        Err(error) if error.reason() == "AccessDeniedException" => {
+            Err(Error::Invalid(import::sample_denied(table)))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// The table as it is or will be.
 struct Found {
     /// Absent if only the file can tell.
@@ -263,9 +268,9 @@ struct Load {
 impl Load {
     async fn on_event(&mut self, mut event: Event) -> Result<(), Error> {
         if let Event::Entry(entry) = &mut event
-            && let Some(repeat) = self.find_repeat(entry)?
+            && let Some(repeats) = &mut self.repeats
         {
-            entry.change = Err(format!("line {} has the same key; {REPEAT_ADVICE}", repeat.earlier));
+            repeats.check(entry).map_err(|error| Error::of_file(&std::env::temp_dir())(error))?;
         }
         if !matches!(event, Event::Schema(_) | Event::Notice(_)) {
             self.require_key()?;
@@ -295,24 +300,10 @@ impl Load {
         Ok(())
     }
 
-    fn find_repeat(&mut self, entry: &Entry) -> Result<Option<Repeat>, Error> {
-        let (Some(repeats), Ok(change)) = (&mut self.repeats, &entry.change) else { return Ok(None) };
-        let Some(key) = change.key.as_ref().filter(|_| !change.is_exported) else { return Ok(None) };
-        if change.is_deletion {
-            repeats.delete(key);
-            return Ok(None);
-        }
-        repeats.put(key, entry.origin.place.line).map_err(Error::of_file(&std::env::temp_dir()))
-    }
-
     fn find_late_repeat(&mut self) -> Result<(), Error> {
         let Some(repeats) = self.repeats.take() else { return Ok(()) };
-        match repeats.finish().map_err(Error::of_file(&std::env::temp_dir()))? {
-            Some(Repeat { earlier, later }) => Err(Error::Invalid(format!(
-                "lines {earlier} and {later} have the same key, so one has replaced the other; {REPEAT_ADVICE}"
-            ))),
-            None => Ok(()),
-        }
+        let repeat = repeats.finish().map_err(Error::of_file(&std::env::temp_dir()))?;
+        repeat.map_or(Ok(()), |why| Err(Error::Invalid(why)))
     }
 
     fn show_columns(&mut self) {

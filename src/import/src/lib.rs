@@ -25,7 +25,9 @@ mod entry;
 mod export;
 mod json;
 mod options;
+mod present_types;
 mod reader;
+mod repeats;
 mod schema;
 mod sheet;
 mod source;
@@ -37,9 +39,11 @@ pub use duplicates::Duplicates;
 pub use entry::{Change, Column, Entry, Error, Event, Origin, Place};
 pub use json::{parse_item, parse_value};
 pub use options::{
-    ColumnType, Decimal, Encoding, Limits, Options, parse_column, parse_column_name, parse_delimiter,
-    parse_encoding,
+    CELLS_MAX, ColumnType, Decimal, Encoding, Limits, Options, parse_column, parse_column_name,
+    parse_delimiter, parse_encoding,
 };
+pub use present_types::{TYPE_SAMPLE_ITEMS, sample_denied, uniform_types};
+pub use repeats::Repeats;
 pub use schema::{IndexDefinition, Schema};
 pub use source::Source;
 pub use strict::StrictReader;

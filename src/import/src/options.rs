@@ -8,7 +8,7 @@ use watertable_core::model::{KeySchema, KeyType, TableName};
 
 const MIB: usize = 1024 * 1024;
 /// Most cells in a row. Excel has 16,384 columns.
-pub(crate) const CELLS_MAX: usize = 20_000;
+pub const CELLS_MAX: usize = 20_000;
 
 /// How to read files.
 #[derive(Clone, Debug)]
@@ -80,6 +80,12 @@ impl Options {
             keep_totals: false,
             limits: Limits::COMMAND,
         }
+    }
+
+    /// Whether a column is read as text for the table's sake. Text takes every cell as it is. Any other type of the table would
+    /// change some, so the file must show that type by itself.
+    pub fn is_text_in_table(&self, name: &str) -> bool {
+        self.present_types.get(name) == Some(&ColumnType::TEXT.name())
     }
 }
 

@@ -1,7 +1,7 @@
 //! `WatertableConsole.ReadFile`: the console's import. It is in this protocol because its response has items.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use watertable_core::model::TableName;
+use watertable_core::model::{KeyType, TableName};
 use watertable_engine::{guard::Guarded, node::Error, operations::files};
 use watertable_import::{self as import, Options, Source};
 
@@ -14,7 +14,7 @@ use super::{
 /// Most bytes of the request besides the file.
 const SETTINGS_BYTES_MAX: usize = 64 * 1024;
 
-// The settings are the flags of `load`.
+// The settings are the flags of `load`. `TextColumns` repeats the member of the first page.
 structure! { ReadFile {
     table_name: "TableName" required Text,
     name: "FileName" required Text,
@@ -28,6 +28,10 @@ structure! { ReadFile {
     missing: "Missing" optional List<Text>,
     no_quotes: "NoQuotes" optional Boolean,
     keep_spaces: "KeepSpaces" optional Boolean,
+    last_wins: "LastWins" optional Boolean,
+    partial: "Partial" optional Boolean,
+    mixed_types: "MixedTypes" optional Boolean,
+    text_columns: "TextColumns" optional List<Text>,
 }}
 
 pub(super) async fn read(caller: &Guarded, mut request: ReadFile) -> Response {
@@ -35,8 +39,13 @@ pub(super) async fn read(caller: &Guarded, mut request: ReadFile) -> Response {
     let content = content.map_err(|_| Error::Invalid("Content is not base64".to_owned()))?;
     let (name, start) =
         (given(request.name.take()).0, request.start.take().map_or(0, |start| start.0.max(0)));
+    let allows = files::Allowances {
+        last_wins: request.last_wins.take().is_some_and(|flag| flag.0),
+        mixed_types: request.mixed_types.take().is_some_and(|flag| flag.0),
+    };
     let options = options(request, name.len()).map_err(Error::Invalid)?;
-    let page = files::read(caller, Source::of_bytes(&name, content.into()), options, start as u64).await?;
+    let page =
+        files::read(caller, Source::of_bytes(&name, content.into()), options, allows, start as u64).await?;
     let write = async move {
         respond(|object| {
             object.objects("Columns", &page.columns, |object, column| {
@@ -46,6 +55,7 @@ pub(super) async fn read(caller: &Guarded, mut request: ReadFile) -> Response {
                 object.boolean("IsGuess", column.otherwise.is_some());
                 Ok(())
             })?;
+            object.texts("TextColumns", &page.text_columns);
             object.texts("Notices", &page.notices);
             object.unsigned("Items", page.items);
             object.unsigned("Deletions", page.deletions);
@@ -67,7 +77,9 @@ fn options(request: ReadFile, name_bytes: usize) -> Result<Options, String> {
         list.into_iter().flat_map(|list| list.0).map(|text| text.0).collect()
     };
     let (types, missing) = (texts(request.types), texts(request.missing));
+    let text_columns = texts(request.text_columns);
     if missing.len() > 100
+        || text_columns.len() > import::CELLS_MAX
         || name_bytes + types.iter().chain(&missing).map(String::len).sum::<usize>() > SETTINGS_BYTES_MAX
     {
         return Err("the file's name or its settings are too long".to_owned());
@@ -82,6 +94,8 @@ fn options(request: ReadFile, name_bytes: usize) -> Result<Options, String> {
         missing,
         no_quotes: request.no_quotes.is_some_and(|flag| flag.0),
         keep_spaces: request.keep_spaces.is_some_and(|flag| flag.0),
+        allows_partial: request.partial.is_some_and(|flag| flag.0),
+        present_types: text_columns.into_iter().map(|name| (name, KeyType::S.type_name())).collect(),
         ..Options::new(table, None)
     })
 }

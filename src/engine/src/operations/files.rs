@@ -1,13 +1,18 @@
 //! Reads an uploaded file for the console, with the readers of `load`. Nothing is written or stored: the console sends the
 //! file again for each page, and writes the items itself.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
-use watertable_core::model::codec;
-use watertable_import::{Column, Duplicates, Entry, Event, Limits, Options, Source};
+use watertable_core::model::{TableName, codec};
+use watertable_import::{self as import, Column, Duplicates, Entry, Event, Limits, Options, Repeats, Source};
 
-use super::{invalid, tables};
+use super::{
+    invalid,
+    query::{self, PageOptions},
+    search::corrupt,
+    tables,
+};
 use crate::{
     guard::{Guarded, Verb},
     node::Error,
@@ -26,10 +31,19 @@ pub struct FileChange {
     pub is_deletion: bool,
 }
 
+/// What the user allows although it may be a mistake, as with the flags of `load`.
+#[derive(Clone, Copy)]
+pub struct Allowances {
+    pub last_wins: bool,
+    pub mixed_types: bool,
+}
+
 /// A part of a file's changes. Only the first page covers the whole file with its other members.
 #[derive(Default)]
 pub struct FilePage {
     pub columns: Vec<Column>,
+    /// The columns that are text in the table's items. The import changes those items, so the later pages must be told.
+    pub text_columns: Vec<String>,
     pub notices: Vec<String>,
     pub changes: Vec<FileChange>,
     /// Where the next page starts.
@@ -37,16 +51,27 @@ pub struct FilePage {
     pub items: u64,
     pub deletions: u64,
     pub duplicates: Duplicates,
+    /// Present while the file is checked for keys that come twice.
+    repeats: Option<Repeats>,
     /// Bytes of the page, and of all items so far.
     page_bytes: usize,
     bytes: usize,
 }
 
 /// Reads the changes from number `start` on. For the first page the whole file is checked. The key, the indexes and the
-/// limits in `options` are replaced.
-pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) -> Result<FilePage, Error> {
+/// limits in `options` are replaced, and for the first page the present types.
+pub async fn read(
+    caller: &Guarded,
+    file: Source,
+    mut options: Options,
+    allows: Allowances,
+    start: u64,
+) -> Result<FilePage, Error> {
     caller.authorize_items(Verb::Put, &options.table, None, &|| None)?;
     let table = tables::look_up(caller, &options.table).await?;
+    if start == 0 && !allows.mixed_types {
+        options.present_types = present_types(caller, &options.table).await?;
+    }
     let index_keys = table.key_attributes().map(|key| (key.name.to_string(), key.kind)).collect();
     let schemas = table.vector_indexes.values().map(|known| &known.index.schema);
     let vectors = schemas.map(|schema| (schema.attribute.to_string(), schema.dimensions)).collect();
@@ -54,7 +79,9 @@ pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) 
         Options { key: Some(table.key_schema), index_keys, vectors, limits: Limits::UPLOAD, ..options };
     caller
         .aside(async move {
-            let (mut page, mut fault) = (FilePage::default(), None);
+            let repeats = (start == 0 && !allows.last_wins).then(Repeats::default);
+            let mut page = FilePage { repeats, ..FilePage::default() };
+            let mut fault = None;
             let outcome = file.read(&options, &|_| (), &mut |event| {
                 fault = page.add(event, start).err();
                 let is_done = fault.is_some() || (start > 0 && page.next.is_some());
@@ -63,14 +90,48 @@ pub async fn read(caller: &Guarded, file: Source, options: Options, start: u64) 
             match (fault, outcome) {
                 (Some(message), _) => Err(invalid(message)),
                 (None, Err(error)) if start == 0 || page.next.is_none() => Err(invalid(error.to_string())),
-                (None, _) => Ok(page),
+                (None, _) => page.finish(&options).map_err(invalid),
             }
         })
         .await?
 }
 
+async fn present_types(caller: &Guarded, table: &TableName) -> Result<BTreeMap<String, &'static str>, Error> {
+    let scan = async {
+        let options = PageOptions { limit: Some(import::TYPE_SAMPLE_ITEMS), ..PageOptions::default() };
+        // As a part of this operation, the scan would pass with the right to write.
+        query::scan(&caller.for_operation("Scan")?, table.as_str(), None, None, options).await
+    };
+    let page = match scan.await {
+        Err(Error::Denied(_)) => return Err(invalid(import::sample_denied(table))),
+        page => page?,
+    };
+    let items: Result<Vec<_>, _> = page.items.iter().map(|item| codec::decode_item(item)).collect();
+    Ok(import::uniform_types(&items.map_err(corrupt)?))
+}
+
+fn unchecked(error: io::Error) -> String {
+    format!("the node cannot check so many keys for repeats, because a temporary file has failed: {error}")
+}
+
 impl FilePage {
-    fn add(&mut self, event: Event, start: u64) -> Result<(), String> {
+    fn finish(mut self, options: &Options) -> Result<Self, String> {
+        if let Some(repeats) = self.repeats.take()
+            && let Some(repeat) = repeats.finish().map_err(unchecked)?
+        {
+            return Err(repeat);
+        }
+        let names = self.columns.iter().map(|column| column.name.clone());
+        self.text_columns = names.filter(|name| options.is_text_in_table(name)).collect();
+        Ok(self)
+    }
+
+    fn add(&mut self, mut event: Event, start: u64) -> Result<(), String> {
+        if let Event::Entry(entry) = &mut event
+            && let Some(repeats) = &mut self.repeats
+        {
+            repeats.check(entry).map_err(unchecked)?;
+        }
         let change = match event {
             Event::Entry(Entry { origin, change }) => change.map_err(|message| origin.describe(&message))?,
             Event::Columns(columns) => {

@@ -137,7 +137,7 @@ impl Rule {
         cell: &Cell,
         delimiter: Option<u8>,
     ) -> Option<String> {
-        if !self.is_guessed() || self.guess.is_some() || is_text_in_table(reader.options, &self.column.name) {
+        if !self.is_guessed() || self.guess.is_some() || reader.options.is_text_in_table(&self.column.name) {
             return None;
         }
         let samples = [Sample::new(line, cell)];
@@ -190,11 +190,6 @@ impl<'a> Sample<'a> {
     }
 }
 
-/// Text takes every cell as it is. Any other type of the table would change some, so the file must show that type by itself.
-fn is_text_in_table(options: &Options, name: &str) -> bool {
-    options.present_types.get(name) == Some(&ColumnType::TEXT.name())
-}
-
 /// The rules of the header's columns; `None` for one without a name.
 pub(super) fn rules(
     reader: &mut Reader<'_>,
@@ -218,7 +213,7 @@ pub(super) fn rules(
                     Column { name, kind, reason: reason.to_owned(), otherwise: None }
                 }
                 (None, Some(earlier)) => guessed(name, earlier.kind, "as in the file before".to_owned()),
-                (None, None) if is_text_in_table(reader.options, &name) => {
+                (None, None) if reader.options.is_text_in_table(&name) => {
                     guessed(name, ColumnType::TEXT, "as in the table's items".to_owned())
                 }
                 (None, None) => guess(name, &samples, reader.options, delimiter),

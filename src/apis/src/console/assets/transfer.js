@@ -15,7 +15,13 @@ const TRIES = 8;
 const ADVICE = "The command `watertable load` takes folders, and files of any size.";
 const TYPES = [["S", "string"], ["N", "number"], ["BOOL", "boolean"], ["B", "binary, in base64"], ["JSON", "JSON"], ["TYPED", "typed JSON or string"]];
 const TEXT_SETTINGS = [["Delimiter", "; or tab"], ["Decimal", "point or comma"], ["Encoding", "windows-1250"], ["Sheet", "its name"], ["Missing", "n/a"]];
-const FLAG_SETTINGS = [["NoQuotes", "Quotation marks are ordinary characters (--no-quotes)"], ["KeepSpaces", "Keep spaces around values (--keep-spaces)"]];
+const FLAG_SETTINGS = [
+    ["NoQuotes", "Quotation marks are ordinary characters (--no-quotes)"],
+    ["KeepSpaces", "Keep spaces around values (--keep-spaces)"],
+    ["LastWins", "Of several rows with the same key, keep the last one (--last-wins)"],
+    ["Partial", "Import a file that seems to be only a part (--partial)"],
+    ["MixedTypes", "Allow other types than in the table's items (--mixed-types)"],
+];
 
 /** Does the requests of BatchWriteItem. `goesOn` hears how many are done, and may return false to stop. */
 export async function writeAll(tableName, requests, goesOn = () => true) {
@@ -95,7 +101,8 @@ export async function importFile(table, file, onDone) {
         }
     };
     const run = async () => {
-        let { chosen, page } = shown;
+        let { page } = shown;
+        const chosen = { ...shown.chosen, TextColumns: page.TextColumns };
         const what = plural(page.Items - page.Replaced, "item");
         Object.assign(progress, { hidden: false, max: page.Items + page.Deletions });
         try {

@@ -163,6 +163,7 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
     );
     const partial = checkbox("undo-partial", "Also undo parts of transactions");
     const expired = checkbox("undo-expired", "Also put back items that expire again");
+    const reverting = checkbox("undo-reverting", "Also take back the writes of an earlier undo (--revert-undo)");
     let running = new AbortController();
     /** @param {string} operation */
     const begin = (operation) => {
@@ -180,6 +181,7 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
             keptAttributes: kept.disabled ? [] : keptNames,
             partialTransactions: partial.box.checked,
             expired: expired.box.checked,
+            revertUndo: reverting.box.checked,
         };
         return follow(callLines(`Streams.${operation}`, request, running.signal), area);
     };
@@ -229,7 +231,7 @@ export function openUndo(streamArn, tableName, selected, onBegin) {
         "The undo overwrites or deletes the items to put back, and keeps all other items. ",
         "Triggers and consumers get its writes as new changes. A second undo can take those writes back.",
     );
-    const choices = [byAttribute.element, keptField, partial.element, expired.element];
+    const choices = [byAttribute.element, keptField, partial.element, expired.element, reverting.element];
     const options = el("div", { onchange: plan }, ...choices, note);
     const { dialog, action } = openForm(`Undo changes of ${tableName}`, [area, options], {
         submit: "Put back",

@@ -9,8 +9,12 @@ use std::{
     io::{self, BufReader, BufWriter, Read, Seek, Write},
 };
 
-use watertable_core::model::ItemKey;
 use xxhash_rust::xxh3::xxh3_128;
+
+use super::Entry;
+
+const ADVICE: &str =
+    "if the table needs a sort key, delete it and load with --sort; --last-wins keeps the last row";
 
 /// As many as fit a hash table of 2^19 slots, which takes 17 MiB.
 const KEYS_IN_MEMORY_MAX: usize = 450_000;
@@ -19,12 +23,13 @@ const FILES: usize = 100;
 
 /// The lines of two rows with the same key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Repeat {
-    pub earlier: u64,
-    pub later: u64,
+struct Repeat {
+    earlier: u64,
+    later: u64,
 }
 
-pub(super) struct Repeats {
+/// The keys of the rows so far. All errors of its methods are those of temporary files.
+pub struct Repeats {
     /// The line of each key, by its hash.
     lines: HashMap<u128, u64>,
     lines_max: usize,
@@ -32,19 +37,32 @@ pub(super) struct Repeats {
     files: Vec<BufWriter<File>>,
 }
 
-impl Repeats {
-    pub(super) fn new() -> Self {
+impl Default for Repeats {
+    fn default() -> Self {
         Self { lines: HashMap::new(), lines_max: KEYS_IN_MEMORY_MAX, files: Vec::new() }
     }
+}
 
-    /// Notes a row. Returns the repeat that it makes, if that is known now.
-    pub(super) fn put(&mut self, key: &ItemKey, line: u64) -> io::Result<Option<Repeat>> {
-        self.put_hash(xxh3_128(key.as_bytes()), line)
+impl Repeats {
+    /// Notes an entry, and makes it a bad one if it is known to repeat a key. After a deletion, a key may come again.
+    pub fn check(&mut self, entry: &mut Entry) -> io::Result<()> {
+        let Ok(change) = &entry.change else { return Ok(()) };
+        let Some(key) = change.key.as_ref().filter(|_| !change.is_exported) else { return Ok(()) };
+        let hash = xxh3_128(key.as_bytes());
+        if change.is_deletion {
+            self.lines.remove(&hash);
+        } else if let Some(repeat) = self.put_hash(hash, entry.origin.place.line)? {
+            entry.change = Err(format!("line {} has the same key; {ADVICE}", repeat.earlier));
+        }
+        Ok(())
     }
 
-    /// Notes a deletion: the key may come again.
-    pub(super) fn delete(&mut self, key: &ItemKey) {
-        self.lines.remove(&xxh3_128(key.as_bytes()));
+    /// Describes a repeat among the keys that did not fit into memory.
+    pub fn finish(self) -> io::Result<Option<String>> {
+        let repeat = self.late_repeat()?;
+        Ok(repeat.map(|Repeat { earlier, later }| {
+            format!("lines {earlier} and {later} have the same key, so one replaces the other; {ADVICE}")
+        }))
     }
 
     fn put_hash(&mut self, hash: u128, line: u64) -> io::Result<Option<Repeat>> {
@@ -64,8 +82,7 @@ impl Repeats {
         Ok(None)
     }
 
-    /// A repeat among the keys that did not fit into memory.
-    pub(super) fn finish(self) -> io::Result<Option<Repeat>> {
+    fn late_repeat(self) -> io::Result<Option<Repeat>> {
         for file in self.files {
             let mut file = file.into_inner()?;
             let count = file.stream_position()? / (size_of::<u128>() + size_of::<u64>()) as u64;
@@ -96,9 +113,9 @@ mod tests {
 
     /// The repeat that is found at once, and the one that is found at the end, if two keys fit into memory.
     fn repeats_of(hashes: &[u128]) -> (Option<Repeat>, Option<Repeat>) {
-        let mut repeats = Repeats { lines_max: 2, ..Repeats::new() };
+        let mut repeats = Repeats { lines_max: 2, ..Repeats::default() };
         let at_once = hashes.iter().zip(1..).find_map(|(hash, line)| repeats.put_hash(*hash, line).unwrap());
-        (at_once, repeats.finish().unwrap())
+        (at_once, repeats.late_repeat().unwrap())
     }
 
     #[test]
