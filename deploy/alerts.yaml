@@ -71,10 +71,10 @@ groups:
           summary: "the disk of {{ $labels.instance }} hangs or is slow"
           description: "Other nodes take over where they can. See docs/recovery.md, A slow or hung disk."
       - alert: WatertableErasureBehind
-        expr: watertable_log_erasure_backlog_seconds > 600
+        expr: watertable_log_erasure_backlog_seconds > 600 or watertable_storage_erasure_backlog_seconds > 600
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is behind with erasing trimmed records from its log"
+          summary: "{{ $labels.instance }} is behind with erasing trimmed records or deleted values"
           description: "The node's log gives the cause. See docs/guarantees.md, Erasure."
       - alert: WatertableItemsDamaged
         expr: watertable_storage_damaged == 1

@@ -1,4 +1,4 @@
-//! Records that are gone leave the files of the log, also on a node that gets no more writes. How soon they do is checked by the
+//! Records and values that are gone leave a node's files, also if it gets no more writes. How soon records do is checked by the
 //! simulator (its invariant `erased`).
 
 use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
@@ -87,6 +87,29 @@ async fn trimmed_and_discarded_records_leave_the_files_of_an_idle_node_and_other
         let item = client.get_item(&table, &sample::key("1"), true).await.expect("it is read");
         assert_eq!(item, Some(item_of(name)));
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_deleted_value_leaves_the_item_store_of_an_idle_node_and_other_values_stay() {
+    let (mut cluster, mut clock) = Clock::start_cluster_with(1, &["--erase-within", "10s"]).await;
+    let client = cluster.client();
+    write(&cluster, &client, "deleted", false).await;
+    write(&cluster, &client, "kept", false).await;
+    // A node that stops writes its items to their files.
+    cluster.nodes[0].signal_stop();
+    cluster.nodes[0].stopped().await;
+    cluster.start_all().await;
+    let items = cluster.nodes[0].data.join("items");
+    assert_eq!(tables_in(&items), BTreeSet::from(["deleted", "kept"]), "the search finds what is there");
+
+    let table = sample::table_name("deleted");
+    client.delete_item(&table, &sample::key("1"), WriteOptions::default()).await.expect("it is deleted");
+    clock.advance(7);
+    until("only the value that is kept being in the store", async || {
+        (tables_in(&items) == BTreeSet::from(["kept"])).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

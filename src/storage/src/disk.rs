@@ -63,6 +63,11 @@ pub(super) trait Disk: Send + Sync {
         Ok(Reclaimed::Done(garbage_bytes))
     }
 
+    /// See [`Items::purge`](super::Items::purge).
+    fn purge(&self, _room_bytes: u64) -> Result<bool, Error> {
+        Ok(true)
+    }
+
     /// How much free space the work in the background may need soon.
     fn reserve_bytes(&self) -> u64 {
         0

@@ -202,6 +202,10 @@ impl Tables for Fjall {
         Ok(self.merger.reclaim(garbage_bytes))
     }
 
+    fn purge(&self, room_bytes: u64) -> Result<bool, Error> {
+        self.merger.purge(room_bytes)
+    }
+
     fn reserve_bytes(&self, _: usize) -> u64 {
         self.merger.reserve_bytes()
     }

@@ -90,6 +90,11 @@ pub trait Items: View<Error = Error> + Send + Sync + 'static {
     /// Takes one short step towards returning the space of removed items to the file system.
     fn reclaim(&self) -> Result<Reclaimed, Error>;
 
+    /// Takes one short step of a *purge*, and returns whether that is complete. The files then hold nothing that was deleted or
+    /// overwritten by a commit which was flushed before its first step. The new files may take `room_bytes` beside the old ones.
+    /// After an error, the next step begins a new purge. sled cannot purge, and does nothing.
+    fn purge(&self, room_bytes: u64) -> Result<bool, Error>;
+
     /// How much free space the store's work in the background may need soon, bytes. Never blocks.
     fn reserve_bytes(&self) -> u64;
 

@@ -22,6 +22,7 @@
 //!   writes meanwhile (`Items::trouble`), and earlier if the next merge might not fit (`Items::reserve_bytes`).
 //! - *Space comes back.* Removals count what they delete, on disk, until `Items::reclaim` has returned it to the file
 //!   system.
+//! - *Old values go.* `Items::purge` rewrites the files, so that they keep nothing that was deleted or overwritten.
 //! - *One process.* We lock the directory ourselves, in the same way for all engines.
 //!
 //! # The parts
@@ -87,6 +88,8 @@ mod blobs_test;
 mod contract;
 #[cfg(test)]
 mod open_test;
+#[cfg(test)]
+mod purge_test;
 #[cfg(test)]
 mod repair_test;
 #[cfg(test)]

@@ -46,7 +46,7 @@ use super::{
     keys::parse_item,
     recent::Runs,
     rounds::{Tables, TablesView, Urgency},
-    space::FreeBytes,
+    space::{FreeBytes, ensure_purge_fits},
 };
 
 pub(super) const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("items");
@@ -125,6 +125,14 @@ struct Writer {
     replaced: Option<(Arc<Database>, u64)>,
     /// The garbage and the free space with which the last copy began, if it has failed.
     starved: Option<(u64, u64)>,
+    /// Whether the last copy was begun by a purge that has not ended.
+    is_purging: bool,
+}
+
+impl Writer {
+    fn is_copying(&self) -> bool {
+        self.copy.is_some() || self.replaced.is_some()
+    }
 }
 
 impl Settings {
@@ -261,7 +269,8 @@ impl Redb {
     fn over(database: Database, settings: Settings) -> Result<Self, ::redb::Error> {
         let database = Arc::new(database);
         let current = RwLock::new(RedbView::new(&database, &settings)?);
-        let writer = Mutex::new(Writer { database, copy: None, replaced: None, starved: None });
+        let writer =
+            Mutex::new(Writer { database, copy: None, replaced: None, starved: None, is_purging: false });
         Ok(Self { current, writer, failure: OnceLock::new(), settings })
     }
 
@@ -337,6 +346,24 @@ impl Redb {
         let error = failed(doing)(error);
         self.failure.get_or_init(|| Trouble::lasting(&error));
         error
+    }
+
+    /// Takes the next step of moving into a copy.
+    fn shrink(&self, mut writer: MutexGuard<'_, Writer>, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+        if let Some((database, bytes)) =
+            writer.replaced.take_if(|(database, _)| Arc::strong_count(database) == 1)
+        {
+            drop(writer);
+            drop(database);
+            return Ok(Reclaimed::Done(bytes));
+        }
+        if writer.replaced.is_some() || self.failure.get().is_some() {
+            return Ok(Reclaimed::Later);
+        }
+        match writer.copy.take() {
+            Some(copy) => self.continue_copy(&mut writer, copy),
+            None => self.begin_copy(&mut writer, garbage_bytes),
+        }
     }
 
     fn begin_copy(&self, writer: &mut Writer, garbage_bytes: u64) -> Result<Reclaimed, Error> {
@@ -460,21 +487,31 @@ impl Tables for Redb {
     }
 
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
+        let writer = self.writer();
+        if writer.is_purging { Ok(Reclaimed::Later) } else { self.shrink(writer, garbage_bytes) }
+    }
+
+    /// Free pages keep what they had. So the store moves into a copy that begins now.
+    fn purge(&self, room_bytes: u64) -> Result<bool, Error> {
         let mut writer = self.writer();
-        if let Some((database, bytes)) =
-            writer.replaced.take_if(|(database, _)| Arc::strong_count(database) == 1)
-        {
-            drop(writer);
-            drop(database);
-            return Ok(Reclaimed::Done(bytes));
+        let has_failed = self.failure.get().is_some();
+        if has_failed || (writer.is_purging && !writer.is_copying()) {
+            writer.is_purging = false;
+            let source = io::Error::other("the copy has failed, or has run out of room");
+            return Err(Error::Io { doing: "purge its files", source });
         }
-        if writer.replaced.is_some() || self.failure.get().is_some() {
-            return Ok(Reclaimed::Later);
+        if writer.is_purging {
+            let step = self.shrink(writer, 0);
+            self.writer().is_purging = matches!(step, Ok(Reclaimed::Partly | Reclaimed::Later));
+            return step.map(|step| matches!(step, Reclaimed::Done(_)));
         }
-        match writer.copy.take() {
-            Some(copy) => self.continue_copy(&mut writer, copy),
-            None => self.begin_copy(&mut writer, garbage_bytes),
+        if !writer.is_copying() {
+            ensure_purge_fits(self.size_bytes(), room_bytes)?;
+            let (database, file) = self.settings.fresh().map_err(failed("copy items"))?;
+            writer.copy = Some(FileCopy::new(database, file, 0, self.settings.free_bytes.get()));
+            writer.is_purging = true;
         }
+        Ok(false)
     }
 
     fn reserve_bytes(&self, keys: usize) -> u64 {

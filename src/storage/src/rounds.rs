@@ -71,6 +71,10 @@ pub(super) trait Tables: Send + Sync + 'static {
     }
     /// One short step towards returning the space of `garbage_bytes` of deleted items.
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error>;
+    /// See [`Items::purge`](super::Items::purge).
+    fn purge(&self, _room_bytes: u64) -> Result<bool, Error> {
+        Ok(true)
+    }
     /// How much free space a round of so many keys may need, with the work that it causes. Never waits for the disk.
     fn reserve_bytes(&self, keys: usize) -> u64;
     /// What is wrong, apart from what `store` has returned. Never waits for the disk.
@@ -247,6 +251,10 @@ impl<T: Tables> Disk for Rounds<T> {
 
     fn reclaim(&self, garbage_bytes: u64) -> Result<Reclaimed, Error> {
         self.shared.tables.reclaim(garbage_bytes)
+    }
+
+    fn purge(&self, room_bytes: u64) -> Result<bool, Error> {
+        self.shared.tables.purge(room_bytes)
     }
 
     fn reserve_bytes(&self) -> u64 {

@@ -39,7 +39,7 @@ fn item(group: GroupId, number: u64) -> (Bytes, Option<Bytes>) {
     item_of(ITEM_BYTES, group, number)
 }
 
-fn item_of(bytes: u64, group: GroupId, number: u64) -> (Bytes, Option<Bytes>) {
+pub(super) fn item_of(bytes: u64, group: GroupId, number: u64) -> (Bytes, Option<Bytes>) {
     let key = [&[group.0 as u8][..], &xxh3_64(&number.to_le_bytes()).to_be_bytes()].concat();
     let parts = (0..bytes / 8).map(|part| xxh3_64(&(number << 32 | part << 8 | group.0).to_le_bytes()));
     (key.into(), Some(parts.flat_map(u64::to_le_bytes).collect()))
@@ -96,7 +96,7 @@ pub(super) fn used_bytes(directory: &Path) -> u64 {
 }
 
 /// A store on a disk with as much free space as the returned number says.
-fn open_with_space(engine: Engine, path: &Path) -> (Store, Arc<AtomicU64>) {
+pub(super) fn open_with_space(engine: Engine, path: &Path) -> (Store, Arc<AtomicU64>) {
     let free = Arc::new(AtomicU64::new(u64::MAX));
     let (lock, measured) = (Arc::new(DirectoryLock::take(path).unwrap()), free.clone());
     let (path, free_bytes) =

@@ -476,6 +476,15 @@ impl Items for Store {
         Ok(reclaimed)
     }
 
+    fn purge(&self, room_bytes: u64) -> Result<bool, Error> {
+        // As in `reclaim`, rewriting the files would meet the damage.
+        if self.damage.is_damaged() {
+            let source = std::io::Error::other("it must be repaired first");
+            return Err(Error::Io { doing: "purge its files", source });
+        }
+        self.damage.over(self.disk.current().purge(room_bytes))
+    }
+
     fn reserve_bytes(&self) -> u64 {
         self.disk.current().reserve_bytes()
     }

@@ -145,7 +145,7 @@ impl Describer<'_> {
         findings
     }
 
-    /// Nodes whose logs keep trimmed records for longer than they should.
+    /// Nodes that keep trimmed records or deleted values for longer than they should.
     fn erasure_finding(&self) -> Option<Finding> {
         let reports = self.view.reports.iter();
         let late = reports.filter(|(_, report)| report.erasure_backlog_seconds > ERASURE_BACKLOG_SECONDS_MAX);
@@ -153,8 +153,9 @@ impl Describer<'_> {
         if names.is_empty() {
             return None;
         }
-        let text = format!("Trimmed records are erased late from the log of {}.", listed(names));
-        let advice = "The node's log says why. Erasing needs some free space on the disk.";
+        let text =
+            format!("Trimmed records or deleted values are erased late from the disk of {}.", listed(names));
+        let advice = "The node's log says why. Erasing needs free space on the disk.";
         Some(finding(Severity::Warning, text, advice))
     }
 

@@ -33,7 +33,7 @@ pub struct NodeReport {
     /// Whether its data is encrypted, in memory, or on a volume that is declared to be encrypted.
     #[serde(default)]
     pub is_encrypted: bool,
-    /// For how long trimmed records have been due to be erased from its log, seconds.
+    /// For how long trimmed records have been due to be erased from its log, or deleted values from its item store; seconds.
     #[serde(default)]
     pub erasure_backlog_seconds: u64,
     /// About how many bytes of its log are kept only for registered readers, or for a retention that was raised.

@@ -269,6 +269,9 @@ impl Node {
         plain("log_stalled", "1 while the disk hangs or is slow.", u64::from(is_stalled));
         let help = "For how long trimmed records have been due to be erased from the log.";
         plain("log_erasure_backlog_seconds", help, self.log().erasure_backlog().as_secs());
+        let help = "For how long the erasure of deleted values from the item store has been failing.";
+        let purge_seconds = self.metrics().purge_backlog_seconds.load(Ordering::Relaxed);
+        plain("storage_erasure_backlog_seconds", help, purge_seconds);
         let help = "About how much of the log is past its time, and is kept for triggers and consumers that are behind.";
         plain("stream_backlog_bytes", help, self.metrics().backlog_bytes.load(Ordering::Relaxed));
         let help = "How much more the disk takes before the oldest of those records are deleted.";
@@ -361,7 +364,11 @@ impl NodeRequest for GetCondition {
             is_encrypted: node.is_protected(),
             backlog_bytes: node.metrics().backlog_bytes.load(Ordering::Relaxed),
             backlog_room_bytes: backlog::room_bytes(node),
-            erasure_backlog_seconds: node.log().erasure_backlog().as_secs(),
+            erasure_backlog_seconds: node
+                .log()
+                .erasure_backlog()
+                .as_secs()
+                .max(node.metrics().purge_backlog_seconds.load(Ordering::Relaxed)),
             repair: repair::report(node),
             scrub: node.shared.scrubs.report(),
             certificate_expires_ms: node.tls().and_then(Tls::certificate_expires_ms),

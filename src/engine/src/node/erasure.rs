@@ -8,15 +8,18 @@
 //! | The item store is flushed, so that the log can be cut | `shards::flushes` | An eighth. The wait can begin again once |
 //! | The dead entries wait for their segment to be freed | the log's `erase_delay` | A half, less [`FIXED_DELAYS`] |
 //! | The next check comes, and the segments are copied | [`eraser`] | The rest |
+//!
+//! Old values leave the item store within 42 times that time, which is a week by default: see [`purger`].
 
 pub(super) mod eraser;
+pub(super) mod purger;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use watertable_core::{
     backoff::Backoff,
-    model::id::GroupId,
+    model::id::{GroupId, NodeId},
     partition::{
         Control,
         entry::{self, Body, Entry},
@@ -75,6 +78,12 @@ impl EraseWithin {
     pub(crate) fn quiet_log_age(self) -> Duration {
         self.0 / 8
     }
+
+    /// The time from the beginning of one purge of the item store to that of the next. The rest of the promise is for the work.
+    /// It differs between nodes, so that the replicas of a partition seldom purge at once.
+    pub(crate) fn purge_interval(self, node: NodeId) -> Duration {
+        self.0.saturating_mul(30 - (node.0 % 6) as u32)
+    }
 }
 
 impl Default for EraseWithin {
@@ -130,6 +139,12 @@ mod tests {
             let waits = until_cut + within.log_delay() + within.check_interval();
             assert!(waits <= promised * 17 / 20, "{waits:?} of {promised:?}");
         }
+    }
+
+    #[test]
+    fn nodes_purge_at_different_times_and_have_two_days_of_the_week_for_the_work() {
+        let hours = |node| EraseWithin::default().purge_interval(NodeId(node)).as_secs() / 3600;
+        assert_eq!([1, 2, 3, 5, 6].map(hours), [116, 112, 108, 100, 120]);
     }
 
     #[test]

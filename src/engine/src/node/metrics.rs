@@ -37,6 +37,8 @@ pub(crate) struct Metrics {
     pub(super) throttled: AtomicU64,
     /// About how many bytes of the log are past their time, and are kept for registered readers or a raised retention.
     pub(super) backlog_bytes: AtomicU64,
+    /// For how long the purge of the item store has been failing.
+    pub(super) purge_backlog_seconds: AtomicU64,
     last_throttled: Mutex<Option<Instant>>,
     heavy: AtomicU64,
     entries: AtomicU64,

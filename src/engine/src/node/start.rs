@@ -1,6 +1,11 @@
 //! Starting a node, and stopping it, in order.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::{
     StreamExt,
@@ -39,7 +44,7 @@ use super::{
     admission::AdmissionControl,
     archive::{ArchiveAccess, ArchiveSettings},
     catalog_machine::CatalogMachine,
-    erasure::{self, EraseWithin},
+    erasure::{self, EraseWithin, purger::Purger},
     generation,
     handle::Shared,
     identity::{self, LocalCatalog, StartupSecrets},
@@ -51,7 +56,7 @@ use super::{
         reporter::{self, Reporter},
     },
     scrub::{self, ScrubSettings, Scrubs},
-    shards::{copy::remove_spools, offload, trimmer},
+    shards::{backlog, copy::remove_spools, offload, trimmer},
     unconfirmed::{self, Unconfirmed},
     upgrade,
 };
@@ -537,7 +542,8 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     tasks.spawn("trimmer", trimmer::run(node.clone()));
     let (log, environment) = (node.log().clone(), node.environment().clone());
     tasks.spawn("eraser", erasure::eraser::run(log, environment, node.shared.erase_within));
-    tasks.spawn("backlog", super::shards::backlog::run(node.clone()));
+    tasks.spawn("purger", purge_items(node.clone()));
+    tasks.spawn("backlog", backlog::run(node.clone()));
     tasks.spawn("offload", offload::run(node.clone()));
     let check_interval = settings.timing.heartbeat * 5 / 2;
     tasks.spawn("unconfirmed", unconfirmed::run(node.clone(), check_interval));
@@ -547,6 +553,24 @@ async fn spawn_tasks(node: &Node, settings: &Settings, reports: mpsc::Receiver<L
     tasks.spawn("expelled", async move {
         expelled.shared.tasks.fail(expelled.shared.peers.wait_until_expelled().await);
     });
+}
+
+async fn purge_items(node: Node) {
+    node.ready().await;
+    let measured = node.clone();
+    let delayed = node.clone();
+    let purger = Purger {
+        node: node.id(),
+        items: node.items().clone(),
+        environment: node.environment().clone(),
+        data: node.data_dir().to_owned(),
+        within: node.shared.erase_within,
+        room_bytes: Box::new(move || backlog::room_bytes(&measured)),
+        on_delay: Box::new(move |delay| {
+            delayed.metrics().purge_backlog_seconds.store(delay.as_secs(), Ordering::Relaxed);
+        }),
+    };
+    purger.run().await;
 }
 
 /// Bootstraps the cluster with the first command to the catalog.

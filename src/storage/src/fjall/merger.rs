@@ -5,6 +5,8 @@
 //!
 //! A failed merge changes nothing. Its files are deleted, and if it lacked room, it is tried again when there is more.
 
+mod purge;
+
 use std::{
     fs, io,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -21,6 +23,7 @@ use lsm_tree::{
 };
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
+use self::purge::Purge;
 use super::{
     blobs, failed, files,
     levels::Published,
@@ -92,6 +95,9 @@ struct State {
     backlog: usize,
     /// The free space that the next collection of blobs waits for.
     collect_needs: u64,
+    purge: Purge,
+    /// How much of the disk the next merge of a purge may take.
+    purge_room_bytes: u64,
     trouble: Option<Trouble>,
     stopping: bool,
 }
@@ -218,6 +224,7 @@ impl Shared {
             };
             if is_well {
                 self.collect_blobs();
+                self.advance_purge();
             } else {
                 let mut state = self.state();
                 state.is_due = true;
@@ -293,28 +300,36 @@ impl Shared {
     /// freed, because it has to rewrite all tables.
     fn reclaim_blobs(&self, mut garbage_bytes: u64) -> Result<(), Failure> {
         loop {
-            let levels = self.levels.get();
             let wanted_bytes = garbage_bytes.min(self.state().blob_garbage);
-            if levels.table_bytes() >= wanted_bytes.saturating_mul(REWRITTEN_MAX) {
+            if self.levels.get().table_bytes() >= wanted_bytes.saturating_mul(REWRITTEN_MAX) {
                 return Ok(());
             }
-            let with_room = Relocation::plan(levels, Threshold::Eighth, u64::MAX);
-            if with_room.map_err(|error| (failed("count blobs")(error.into()), 0))?.is_none() {
+            if !self.has_blob_files_at(Threshold::Eighth)? {
                 return Ok(());
             }
-            let Some(mut emptied) = self.writeback.relocation(Threshold::Eighth).map(Relocation::into_files)
-            else {
-                return Err(lacks_room(ROOM_FACTOR * blobs::FILE_BYTES));
-            };
-            self.merge_all(Threshold::Eighth)?;
-            for file in self.levels.get().blob_files() {
-                emptied.remove(&file.id());
-            }
-            if emptied.is_empty() {
-                return Err(lacks_room(ROOM_FACTOR * blobs::FILE_BYTES)); // the room has gone since the plan
-            }
-            garbage_bytes = garbage_bytes.saturating_sub(emptied.values().sum());
+            garbage_bytes = garbage_bytes.saturating_sub(self.empty_blob_files(Threshold::Eighth)?);
         }
+    }
+
+    /// Whether any blob file has reached a threshold.
+    fn has_blob_files_at(&self, threshold: Threshold) -> Result<bool, Failure> {
+        let with_room = Relocation::plan(self.levels.get(), threshold, u64::MAX);
+        Ok(with_room.map_err(|error| (failed("count blobs")(error.into()), 0))?.is_some())
+    }
+
+    /// Empties as many of those files as one merge may, and at least one. Returns the garbage that they had.
+    fn empty_blob_files(&self, threshold: Threshold) -> Result<u64, Failure> {
+        let Some(mut emptied) = self.writeback.relocation(threshold).map(Relocation::into_files) else {
+            return Err(lacks_room(ROOM_FACTOR * blobs::FILE_BYTES));
+        };
+        self.merge_all(threshold)?;
+        for file in self.levels.get().blob_files() {
+            emptied.remove(&file.id());
+        }
+        if emptied.is_empty() {
+            return Err(lacks_room(ROOM_FACTOR * blobs::FILE_BYTES)); // the room has gone since the plan
+        }
+        Ok(emptied.values().sum())
     }
 
     /// Merges all tables at once if much of the store may be garbage in blob files. Keys are hashed, so many tables point into each

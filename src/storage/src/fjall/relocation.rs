@@ -21,6 +21,8 @@ pub(crate) enum Threshold {
     Half,
     /// After a removal, whose space is expected back.
     Eighth,
+    /// For a purge: one dead blob is enough in the files with lower numbers.
+    AnyBelow(u64),
 }
 
 impl Threshold {
@@ -28,6 +30,7 @@ impl Threshold {
         let divisor = match self {
             Self::Half => 2,
             Self::Eighth => 8,
+            Self::AnyBelow(number) => return file.number < number,
         };
         divisor * file.bytes.saturating_sub(file.live_bytes) >= file.bytes
     }
@@ -50,7 +53,7 @@ struct Candidate {
 impl Relocation {
     /// `None`: no file is worth it, or there is no room. Reads the disk for each table and file.
     pub(crate) fn plan(levels: Arc<Levels>, threshold: Threshold, room_bytes: u64) -> Result<Option<Self>> {
-        let budget_bytes = levels.table_bytes().max(BUDGET_BYTES_MIN).min(room_bytes / ROOM_FACTOR);
+        let budget_bytes = moved_bytes_max(&levels).min(room_bytes / ROOM_FACTOR);
         let files = choose(candidates(&levels)?, threshold, budget_bytes);
         Ok((!files.is_empty()).then_some(Self { levels, files }))
     }
@@ -65,6 +68,11 @@ impl Relocation {
     pub(crate) fn into_files(self) -> BTreeMap<u64, u64> {
         self.files
     }
+}
+
+/// How many bytes of blobs one merge moves at most.
+pub(crate) fn moved_bytes_max(levels: &Levels) -> u64 {
+    levels.table_bytes().max(BUDGET_BYTES_MIN)
 }
 
 fn candidates(levels: &Levels) -> Result<Vec<Candidate>> {
