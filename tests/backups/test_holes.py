@@ -193,3 +193,19 @@ def test_the_error_names_the_lost_object_also_for_a_reader_that_begins_within_it
             without_retries(node).get_records(ShardIterator=within)
         [pattern] = re.findall(r"/log/([\d-]+\*)", str(failure.value))
         assert list(lost.parent.glob(pattern)) == [lost]
+
+
+def test_a_time_is_found_in_cached_chunks_that_were_merged_since(tmp_path):
+    with ArchivingNode(tmp_path) as node:
+        incident = Incident(node, "last")
+        # A node merges only after an hour. It reads the entries from its cache, so a merged chunk's name is enough.
+        *earlier, newest = node.chunks()
+        last, _, *stamps = newest.name.split("-")
+        first = earlier[0].name.split("-")[1]
+        newest.rename(newest.with_name("-".join([last, first, *stamps])))
+        for chunk in earlier:
+            chunk.unlink()
+
+        read = ["stream", "tail", "users", "--until-idle", "--output", "json", "--from"]
+        for version in VERSIONS:
+            assert printed(node.run(*read, incident.before[version])) == between(version, len(VERSIONS))

@@ -164,7 +164,7 @@ impl<'a> Offloaded<'a> {
             return Ok(None);
         }
         let start = self.after_early_chunks(from, ms).await.map_err(|error| unreadable(self.node, &error))?;
-        self.first_in_chunk_at(start, ms).await.map_err(|error| self.unreadable_from(start, &error))
+        self.first_in_chunks(start, ms).await.map_err(|error| self.unreadable_from(start, &error))
     }
 
     /// The index after the last listed chunk that ends before a time, or `from` if that is higher. Stamps rise with the indexes, so
@@ -186,21 +186,27 @@ impl<'a> Offloaded<'a> {
         Ok(low)
     }
 
-    /// The first entry from `start` on that is stamped at a time or later, if no chunk from there on ends before that time.
-    async fn first_in_chunk_at(&self, start: u64, ms: u64) -> Result<Option<u64>, objects::Error> {
-        if start > self.offload.chunked.min(self.offload.index) {
-            return Ok(None);
+    /// The first entry from `start` on that is stamped at a time or later. That is in the first chunk that the store lists from
+    /// there on. But the cache may still have the smaller chunks that were merged into that one, so this goes on to the next.
+    async fn first_in_chunks(&self, mut start: u64, ms: u64) -> Result<Option<u64>, objects::Error> {
+        while start <= self.offload.chunked.min(self.offload.index) {
+            let name = self.chunk_at(start).await?;
+            let entries = self.entries(name).await?;
+            let first = entries
+                .iter()
+                .find(|(index, payload)| *index >= start && entry::time_of(payload) >= Some(ms));
+            if let Some((index, _)) = first {
+                return Ok(Some(*index).filter(|index| *index <= self.offload.index));
+            }
+            start = name.last + 1;
         }
-        let entries = self.entries(self.chunk_at(start).await?).await?;
-        let first =
-            entries.iter().find(|(index, payload)| *index >= start && entry::time_of(payload) >= Some(ms));
-        Ok(first.map(|(index, _)| *index).filter(|index| *index <= self.offload.index))
+        Ok(None)
     }
 
     /// The last entry with records from `from` on that is stamped before a time, if younger entries follow it.
     async fn last_record_before(&self, from: u64, ms: u64) -> Result<Option<u64>, objects::Error> {
         let start = self.after_early_chunks(from, ms).await?;
-        let Some(young) = self.first_in_chunk_at(start, ms).await? else { return Ok(None) };
+        let Some(young) = self.first_in_chunks(start, ms).await? else { return Ok(None) };
         Ok(self.changes_end(from, young - 1).await?.map(|end| end.index))
     }
 
