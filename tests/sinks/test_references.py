@@ -413,6 +413,14 @@ def test_a_foreign_key_that_would_change_a_mirror_stops_the_sink(node, postgres,
     assert postgres.sql(f"SELECT customer FROM {shop.orders}") == [("ann",)]
 
 
+def test_a_foreign_key_that_cannot_be_deferred_is_refused_before_any_deletion(node, postgres):
+    shop = Shop(node, postgres, by_trigger=True)
+    postgres.sql(f"ALTER TABLE {shop.orders} ADD FOREIGN KEY (customer) REFERENCES {shop.customers} ON DELETE RESTRICT")
+    shop.customers.put({"id": "cid"})
+
+    assert "ON DELETE NO ACTION" in shop.sink(code=1)
+
+
 @pytest.mark.parametrize("has_failure_table", [False, True])
 def test_deleting_a_refused_item_lets_the_sink_go_on(node, postgres, has_failure_table):
     shop = Shop(node, postgres)
