@@ -53,7 +53,8 @@ fn fjall_keeps_no_deleted_key_and_no_old_value_of_any_size() {
         let (store, _) = open_with_space(Engine::Fjall, directory.path());
         let mut items: Vec<Write> = (0..count).map(|number| item_of(value_bytes, GROUP, number)).collect();
         commit(&store, items.clone());
-        let (deleted_key, deleted_value) = (items[0].0.clone(), items[0].1.clone().unwrap());
+        let deleted_key = items[0].0.clone();
+        let deleted_value = items[0].1.clone().unwrap();
         let overwritten = items[1].1.clone().unwrap();
         items[1].1 = Some("new".into());
         for item in items.iter_mut().step_by(10) {
