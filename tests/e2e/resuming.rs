@@ -95,8 +95,7 @@ async fn positions_cover_shards_that_have_had_no_record() {
     let table = create_table(&client, &cluster, "orders", 4).await;
     let arn = arn_of(&client, &table).await;
     put_all(&client, &table, 20, 0..1).await;
-    let mut subscription = client.subscribe(&arn, Start::Latest, Positions::new()).await.expect("it begins");
-    subscription.next_delivery().await.expect("a first response");
+    let subscription = client.subscribe(&arn, Start::Latest, Positions::new()).await.expect("it begins");
     let mut positions = subscription.positions();
     drop(subscription);
     put_all(&client, &table, 20, 1..2).await;

@@ -1,7 +1,7 @@
 //! One call: choose a node, send, and after a failure decide whether to repeat. All calls of all kinds go through here.
 
 use std::sync::{Arc, atomic::Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -24,7 +24,6 @@ use super::{
     method::{Intent, Method},
     pool::{MESSAGE_BYTES_MAX, Node},
     retry::{self, Decision, Failure},
-    subscribe::wall_ms,
 };
 
 /// Longest wait for a partition map. Short, because the map is only a hint.
@@ -463,6 +462,12 @@ impl Decoder for BytesCodec {
     fn buffer_settings(&self) -> BufferSettings {
         BufferSettings::new(self.answer_bytes, YIELD_BYTES)
     }
+}
+
+/// The time by this machine's clock, ms since 1970.
+#[expect(clippy::disallowed_methods, reason = "a signature needs a time")]
+fn wall_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 #[cfg(test)]

@@ -3,13 +3,11 @@
 //! A subscription remembers the last record it handed out of each shard, or where the node says that it has started there.
 //! When its connection breaks, it resumes at these positions at another node. It forgets shards that are finished.
 //!
-//! If it breaks before the first response, or the node is too old to name its starts, a shard may have no position. LATEST
-//! then becomes the time when the subscription began, less `LATEST_MARGIN`, so that differing clocks lose no record. This
-//! may hand out a few records from just before the start, but never a record twice.
+//! A subscription from LATEST begins only once a node has named its starts. So no clock decides where it resumes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -22,9 +20,6 @@ use super::pool::Node;
 use super::reopening::Reopening;
 use super::retry::Failure;
 use super::{Client, Record, SequenceNumber, Start};
-
-/// How far the clocks of client and nodes may differ without losing a record; see above.
-const LATEST_MARGIN: Duration = Duration::from_secs(2);
 
 /// An event of a subscription.
 #[derive(Clone, Debug)]
@@ -45,6 +40,8 @@ pub struct Subscription {
     /// The last record received of each shard, or the start there.
     positions: BTreeMap<String, String>,
     open: Option<(Arc<Node>, Streaming<Bytes>)>,
+    /// The response that has named the starts of LATEST, until it is handed out.
+    first: Option<v1::SubscribeResponse>,
     /// Records of one shard that `next` has received and not handed out yet.
     waiting: VecDeque<(Arc<str>, Record)>,
     /// The record before them.
@@ -87,6 +84,7 @@ impl Client {
             start,
             positions: resume.into_iter().map(|(shard, number)| (shard, number.to_string())).collect(),
             open: None,
+            first: None,
             waiting: VecDeque::new(),
             before_waiting: None,
             behind: shards.clone(),
@@ -97,8 +95,7 @@ impl Client {
         };
         subscription.ensure_open().await?;
         if let Start::Latest = subscription.start {
-            subscription.start =
-                Start::AtTimestamp(wall_ms().saturating_sub(LATEST_MARGIN.as_millis() as u64));
+            subscription.learn_starts().await?;
         }
         Ok(subscription)
     }
@@ -137,15 +134,34 @@ impl Subscription {
 
     /// Like `next_delivery`, but leaves the items encoded, for callers that only count them.
     pub async fn next_undecoded(&mut self) -> Result<Option<v1::SubscribeResponse>, Error> {
+        let response = match self.first.take() {
+            None => self.receive().await?,
+            first => first,
+        };
+        Ok(response.inspect(|response| self.note(response)))
+    }
+
+    /// Replaces LATEST by the positions that it stands for now.
+    async fn learn_starts(&mut self) -> Result<(), Error> {
+        // Resolved times come without a shard, and without starts.
+        while self.first.as_ref().is_none_or(|response| response.shard_id.is_empty()) {
+            let Some(response) = self.receive().await? else { break };
+            self.note_starts(&response);
+            self.first = Some(response);
+        }
+        // A shard that these positions do not cover has begun since.
+        self.start = Start::TrimHorizon;
+        Ok(())
+    }
+
+    async fn receive(&mut self) -> Result<Option<v1::SubscribeResponse>, Error> {
         loop {
             self.ensure_open().await?;
             let Some((node, stream)) = &mut self.open else { continue };
             let failure = match stream.message().await {
                 Ok(Some(message)) => {
                     self.reopening.heard_from(node);
-                    let response = v1::SubscribeResponse::decode(message).map_err(Error::malformed)?;
-                    self.note(&response);
-                    return Ok(Some(response));
+                    return v1::SubscribeResponse::decode(message).map(Some).map_err(Error::malformed);
                 }
                 // A node that shuts down may end the call as if everything were read. It is true only if every shard
                 // has ended, or if a second subscription also ends without any message.
@@ -185,9 +201,7 @@ impl Subscription {
     fn note(&mut self, response: &v1::SubscribeResponse) {
         let shard = &response.shard_id;
         self.resolved_ms = response.resolved_ms.or(self.resolved_ms);
-        for start in &response.starts {
-            self.positions.entry(start.shard_id.clone()).or_insert_with(|| start.sequence_number.clone());
-        }
+        self.note_starts(response);
         if let Some(last) = response.records.last() {
             match self.positions.get_mut(shard) {
                 Some(position) => position.clone_from(&last.sequence_number),
@@ -208,6 +222,12 @@ impl Subscription {
             self.unended.insert(shard.clone());
         }
         self.note_progress(response);
+    }
+
+    fn note_starts(&mut self, response: &v1::SubscribeResponse) {
+        for start in &response.starts {
+            self.positions.entry(start.shard_id.clone()).or_insert_with(|| start.sequence_number.clone());
+        }
     }
 
     /// A child has its first response before its parent's end, so a lineage is behind until its newest shard is not.
@@ -253,10 +273,4 @@ impl Subscription {
             resolved_interval_ms: self.resolved_interval_ms,
         }
     }
-}
-
-/// The time by this machine's clock, ms since 1970.
-#[expect(clippy::disallowed_methods, reason = "signatures, and subscriptions to what is latest, need a time")]
-pub(super) fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
