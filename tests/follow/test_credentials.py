@@ -43,6 +43,27 @@ sso_role_name = reader
 credential_process = no-such-program
 [profile second-try]
 credential_process = sh -c "! mkdir tried" && echo '{{"AccessKeyId": "PROCESS", "SecretAccessKey": "{SECRET}"}}'
+[profile role-of-process]
+role_arn = arn:aws:iam::123456789012:role/reader
+source_profile = second-try
+[profile blanks]
+region =
+role_arn =
+credential_process =
+login_session = arn:aws:iam::123456789012:user/reader
+aws_access_key_id = STATIC
+aws_secret_access_key = {SECRET}
+[profile brief]
+role_arn = arn:aws:iam::123456789012:role/reader
+source_profile = blanks
+duration_seconds = 900
+[profile sso-session]
+sso_session = company
+sso_account_id = 123456789012
+sso_role_name = reader
+[sso-session company]
+sso_start_url = https://portal.invalid
+sso_region = us-east-1
 """
 NO_TABLE = "the source has no table"
 
@@ -61,7 +82,7 @@ class Aws(http.server.BaseHTTPRequestHandler):
     def assume(self, form, key):
         action, role = form["Action"], form["RoleArn"].split("/")[-1]
         proof = form.get("WebIdentityToken", "").strip() or key
-        keys = self.issue(f"{role}-by-{proof}{form.get('ExternalId', '')}")
+        keys = self.issue(f"{role}-by-{proof}{form.get('ExternalId', '')}{form.get('DurationSeconds', '')}")
         members = "".join(f"<{name}>{text}</{name}>" for name, text in keys.items())
         result = f"<{action}Result><Credentials>{members}</Credentials></{action}Result>"
         return 200, f"<{action}Response>{result}</{action}Response>"
@@ -138,9 +159,10 @@ def mock(tls=None):
 def aws(tmp_path):
     (tmp_path / "config").write_text(PROFILES)
     (tmp_path / "token").write_text("pod\n")
-    login = tmp_path / ".aws/sso/cache" / f"{hashlib.sha1(b'https://portal.invalid').hexdigest()}.json"
-    login.parent.mkdir(parents=True)
-    login.write_text(json.dumps({"accessToken": "signed-in", "expiresAt": "2100-01-01T00:00:00Z"}))
+    (tmp_path / ".aws/sso/cache").mkdir(parents=True)
+    for name in [b"https://portal.invalid", b"company"]:
+        login = tmp_path / ".aws/sso/cache" / f"{hashlib.sha1(name).hexdigest()}.json"
+        login.write_text(json.dumps({"accessToken": "signed-in", "expiresAt": "2100-01-01T00:00:00Z"}))
     with mock() as server:
         server.variables = {
             "PATH": "/usr/bin:/bin",
@@ -181,6 +203,9 @@ VARIABLES = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": SECRET}
         ({"AWS_PROFILE": "keys"}, "STATIC", False),
         ({"AWS_PROFILE": "process"}, "PROCESS", False),
         ({"AWS_PROFILE": "sso"}, "PORTAL", True),
+        ({"AWS_PROFILE": "sso-session"}, "PORTAL", True),
+        ({"AWS_PROFILE": "blanks", "AWS_REGION": ""}, "STATIC", False),
+        ({"AWS_PROFILE": "brief"}, "reader-by-STATIC900", True),
         ({}, "local", False),
         ({"AWS_PROFILE": "role"}, "reader-by-STATICagreed", True),
         ({"AWS_PROFILE": "chain"}, "second-by-reader-by-STATICagreed", True),
@@ -199,6 +224,7 @@ def test_a_follower_finds_its_credentials(aws, variables, key, is_temporary):
     [
         ({"AWS_PROFILE": "failing"}, "the credential_process has failed"),
         (CONTAINER | {"AWS_CONTAINER_AUTHORIZATION_TOKEN": "wrong"}, "403"),
+        (CONTAINER | {"AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": "token"}, "must not end with a line break"),
         (VARIABLES | {"AWS_CA_BUNDLE": "token"}, "has no certificate"),
     ],
 )
@@ -249,7 +275,10 @@ def test_a_node_gets_its_master_key_with_the_credentials_that_it_is_told(aws, so
     assert [call[:2] for call in aws.calls] == [("kms", key) for key in keys]
 
 
-@pytest.mark.parametrize(("profile", "key"), [("second-try", "PROCESS"), ("role", "reader-by-STATICagreed")])
+@pytest.mark.parametrize(
+    ("profile", "key"),
+    [("second-try", "PROCESS"), ("role", "reader-by-STATICagreed"), ("role-of-process", "reader-by-PROCESS")],
+)
 def test_a_node_that_starts_outlasts_a_failure_of_its_source(aws, profile, key):
     aws.throttles = 4  # More than AWS's providers retry by themselves.
     run(aws, *serve("--encryption-key", f"kms:{aws.url}#alias/absent", "--kms-credentials", f"profile:{profile}"))
@@ -261,6 +290,30 @@ def test_the_address_of_a_database_gets_no_token(aws):
     with mock() as database:
         errors = follow(aws, AWS_ENDPOINT_URL=database.url, **WEB_IDENTITY)[1]
     assert ("AWS_ENDPOINT_URL_STS" in errors, database.issued) == (True, []), errors
+
+
+@pytest.mark.parametrize(("variables", "service"), [(WEB_IDENTITY, "STS"), ({"AWS_PROFILE": "sso"}, "SSO")])
+def test_the_endpoint_of_a_profile_gets_no_token(aws, tmp_path, variables, service):
+    del aws.variables[f"AWS_ENDPOINT_URL_{service}"]
+    with mock() as database:
+        endpoint = f"endpoint_url = {database.url}"
+        (tmp_path / "config").write_text(f"{PROFILES}[default]\n{endpoint}\n[profile sso]\n{endpoint}\n")
+        # Whatever is meant for AWS ends at the mock.
+        errors = follow(aws, HTTPS_PROXY="{url}", **variables)[1]
+    assert (database.issued, aws.calls) == ([], []), errors
+
+
+@pytest.mark.parametrize(
+    "default",
+    [
+        "sso_start_url = https://expired.invalid\nsso_region = r\nsso_account_id = 1\nsso_role_name = reader",
+        "role_arn = arn:aws:iam::123456789012:role/reader\nsource_profile = keys\nmfa_serial = device",
+    ],
+)
+def test_a_default_profile_that_needs_a_person_is_not_for_other_servers(aws, tmp_path, default):
+    (tmp_path / "config").write_text(f"{PROFILES}[default]\n{default}\n")
+    assert NO_TABLE in follow(aws, **CONTAINER)[1]
+    assert aws.calls == [("dynamodb", "local", None)]
 
 
 def test_a_file_that_does_not_parse_is_named(aws, tmp_path):

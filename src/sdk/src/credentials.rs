@@ -5,6 +5,8 @@
 mod fetch;
 mod plan;
 mod process;
+mod profile;
+mod transport;
 
 use std::{fmt, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
@@ -123,8 +125,7 @@ struct Finder {
     network: Network,
     /// That of STS.
     region: String,
-    /// An address that must get no request for credentials.
-    barred_url: Option<String>,
+    settings: Settings,
 }
 
 #[derive(Default)]
@@ -152,8 +153,8 @@ impl Provider {
     }
 
     fn of_plan(plan: Plan, settings: &Settings, network: &Network, region: &str) -> Arc<Self> {
-        let barred_url = settings.endpoint_for_data().map(str::to_owned);
-        let finder = Finder { plan, network: network.clone(), region: region.to_owned(), barred_url };
+        let finder =
+            Finder { plan, network: network.clone(), region: region.to_owned(), settings: settings.clone() };
         Arc::new(Self { origin: Origin::Found(Box::new(finder)), state: Mutex::default() })
     }
 
@@ -164,24 +165,30 @@ impl Provider {
         network: &Network,
         region: &str,
     ) -> Result<Arc<Self>, String> {
-        let plan = plan::of_source(source, settings, || settings.profiles())?;
+        let plan = plan::of_source(source, settings)?;
         if let Plan::File(path) = &plan {
             fetch::of_file(path, std::fs::read_to_string(path)).map_err(|error| error.to_string())?;
         }
         Ok(Self::of_plan(plan, settings, network, region))
     }
 
-    /// One that looks where AWS's tools do. The machine's metadata service is asked only for a service that `is_aws`, or if a
-    /// variable gives its address. Another service gets any key if none is configured in a way that can be used.
+    /// One that looks in a profile, or else where AWS's tools do. The machine's metadata service is asked only for a service that
+    /// `is_aws`, or if a variable gives its address. Another service gets any key if none is configured in a way that can be used.
     pub fn usual(
+        profile: Option<&str>,
         settings: &Settings,
         network: &Network,
         region: &str,
         is_aws: bool,
     ) -> Result<Arc<Self>, String> {
-        match plan::usual(settings, || settings.profiles(), is_aws) {
+        let plan = match profile {
+            Some(name) => plan::of_profile(name, settings, is_aws),
+            None => plan::usual(settings, is_aws),
+        };
+        let is_chosen = profile.is_some_and(|name| name != "default");
+        match plan {
             // Files that do not parse may well have the key.
-            Err(_) if !is_aws => settings.profiles().map(|_| Self::fixed(None)),
+            Err(_) if !is_aws && !is_chosen => settings.profiles().map(|_| Self::fixed(None)),
             plan => Ok(Self::of_plan(plan?, settings, network, region)),
         }
     }
@@ -206,7 +213,7 @@ impl Provider {
         {
             return valid.ok_or_else(|| error.clone());
         }
-        let fetched = Box::pin(fetch::fetch(finder.plan.clone(), finder)).await;
+        let fetched = Box::pin(fetch::fetch(finder)).await;
         state.on_fetched(&finder.plan, fetched, machine_ms()).or_else(|error| valid.ok_or(error))
     }
 

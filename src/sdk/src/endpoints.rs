@@ -20,6 +20,13 @@ pub fn is_of_aws(url: &str) -> bool {
     split(url).is_some()
 }
 
+/// Whether an address is that of AWS's STS or single sign-on, with TLS. Users' own servers have addresses of AWS, too.
+pub(crate) fn issues_credentials(url: &str) -> bool {
+    let Some((labels, _)) = split(url) else { return false };
+    let is_service = matches!(labels[..], ["sts" | "oidc", _] | ["portal", "sso", _]);
+    is_service && url.starts_with("https://")
+}
+
 /// The region in an address of AWS.
 pub fn region_in(url: &str) -> Option<&str> {
     let (labels, _) = split(url)?;

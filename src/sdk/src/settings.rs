@@ -34,18 +34,6 @@ impl Settings {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// `AWS_ENDPOINT_URL`, unless a variable names that address for credentials too. Users point it at a database. AWS's providers would
-    /// also send it their requests for credentials, with the token of a pod or of a person.
-    pub(crate) fn endpoint_for_data(&self) -> Option<&str> {
-        let url = self.variable("AWS_ENDPOINT_URL")?.trim_end_matches('/');
-        let of_credentials = ["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL_SSO", "AWS_ENDPOINT_URL_SSO_OIDC"];
-        let is_named = of_credentials
-            .iter()
-            .filter_map(|name| self.variable(name))
-            .any(|named| named.trim_end_matches('/') == url);
-        (!is_named).then_some(url)
-    }
-
     /// The name of the profile that applies if none is given.
     pub(crate) fn default_profile(&self) -> &str {
         self.variable("AWS_PROFILE").unwrap_or("default")
@@ -66,6 +54,11 @@ impl Settings {
         }
         let profiles = self.profiles()?;
         let profile = profiles.get_profile(profile.unwrap_or(self.default_profile()));
-        Ok(profile.and_then(|profile| profile.get("region")).map(str::to_owned))
+        Ok(unless_blank(profile.and_then(|profile| profile.get("region"))))
     }
+}
+
+/// A setting of a profile. `aws configure` and templates leave names without a value.
+pub(crate) fn unless_blank(value: Option<&str>) -> Option<String> {
+    value.filter(|value| !value.is_empty()).map(str::to_owned)
 }

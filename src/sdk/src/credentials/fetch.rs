@@ -2,75 +2,75 @@
 
 use std::{
     io,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
 
 use aws_config::{
-    Region, ecs::EcsCredentialsProvider, environment::EnvironmentVariableCredentialsProvider,
-    imds::credentials::ImdsCredentialsProvider, profile::ProfileFileCredentialsProvider,
-    provider_config::ProviderConfig, web_identity_token::WebIdentityTokenCredentialsProvider,
+    BehaviorVersion, Region, SdkConfig,
+    ecs::EcsCredentialsProvider,
+    environment::EnvironmentVariableCredentialsProvider,
+    imds::credentials::ImdsCredentialsProvider,
+    provider_config::ProviderConfig,
+    sso::SsoCredentialsProvider,
+    sts::AssumeRoleProvider,
+    web_identity_token::{StaticConfiguration, WebIdentityTokenCredentialsProvider},
 };
-use aws_credential_types::provider::ProvideCredentials;
-use aws_smithy_runtime_api::{
-    box_error::BoxError,
-    client::{
-        http::{HttpConnector, HttpConnectorFuture, SharedHttpConnector, http_client_fn},
-        orchestrator::{HttpRequest, HttpResponse},
-        result::ConnectorError,
-    },
-};
-use bytes::Bytes;
-use futures::TryFutureExt;
-use http_body_util::Full;
-use hyper::Response;
+use aws_credential_types::{Credentials, provider::ProvideCredentials};
+use aws_types::sdk_config::{RetryConfig, SharedTimeSource};
 use tokio::time::timeout;
 
 use super::{
     CredentialsError::{self, Unavailable, Wrong},
     Finder, Session,
-    plan::Plan,
+    plan::{self, Plan, Role, SingleSignOn},
     process,
+    transport::Transport,
 };
-use crate::{Network, causes};
+use crate::{Settings, causes};
 
 /// A `credential_process` may wait for a person.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// For a request whose provider sets no time.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-/// Errors of STS with status 400 that pass. Source: AWS STS API Reference.
-const TRANSIENT: [&str; 2] = ["<Code>Throttling</Code>", "<Code>IDPCommunicationError</Code>"];
 
-pub(super) async fn fetch(plan: Plan, finder: &Finder) -> Result<Session, CredentialsError> {
-    let fetched = timeout(FETCH_TIMEOUT, follow(plan, finder)).await;
+pub(super) async fn fetch(finder: &Finder) -> Result<Session, CredentialsError> {
+    let fetched = timeout(FETCH_TIMEOUT, follow(&finder.plan, finder)).await;
     fetched.map_err(|_| Unavailable("no credentials have come in time".to_owned()))?
 }
 
-async fn follow(plan: Plan, finder: &Finder) -> Result<Session, CredentialsError> {
-    let had_outage = Arc::new(AtomicBool::new(false));
+async fn follow(plan: &Plan, finder: &Finder) -> Result<Session, CredentialsError> {
+    // The services of a container and of a machine have addresses of their own.
+    let is_local = matches!(plan, Plan::Container | Plan::Instance);
+    let transport = Transport::new(finder.network.clone(), (!is_local).then(|| finder.settings.clone()));
     // Providers keep the files that they have read, so each fetch has new ones.
-    let config = config_of(finder, had_outage.clone());
+    let config = ProviderConfig::without_region()
+        .with_region(Some(Region::new(finder.region.clone())))
+        .with_http_client(transport.client());
     let provider: Box<dyn ProvideCredentials> = match plan {
-        Plan::File(path) => return of_file(&path, tokio::fs::read_to_string(&path).await),
-        Plan::Process(command) => return process::fetch(&command).await,
-        Plan::Variables => Box::new(EnvironmentVariableCredentialsProvider::new()),
-        Plan::WebIdentity => {
-            Box::new(WebIdentityTokenCredentialsProvider::builder().configure(&config).build())
-        }
+        Plan::File(path) => return of_file(path, tokio::fs::read_to_string(path).await),
+        Plan::Process(command) => return process::fetch(command).await,
         Plan::Profile(name) => {
-            Box::new(ProfileFileCredentialsProvider::builder().configure(&config).profile_name(name).build())
+            let plan = plan::in_profile(name, &finder.settings).map_err(Wrong)?;
+            return Box::pin(follow(&plan, finder)).await;
         }
-        Plan::Container => Box::new(EcsCredentialsProvider::builder().configure(&config).build()),
+        Plan::Variables => Box::new(EnvironmentVariableCredentialsProvider::new()),
+        Plan::Keys(keys) => Box::new(keys.clone()),
+        Plan::WebIdentity { role, token_file } => {
+            Box::new(web_identity(role.clone(), token_file.clone(), &config))
+        }
+        Plan::SingleSignOn(login) => Box::new(single_sign_on(login.clone(), &config)),
+        Plan::AssumeRole { role, base } => {
+            let base = Box::pin(follow(base, finder)).await?;
+            Box::new(assume_role(role.clone(), base, finder, &transport).await)
+        }
+        Plan::Container => {
+            check_container_token(&finder.settings).await?;
+            Box::new(EcsCredentialsProvider::builder().configure(&config).build())
+        }
         Plan::Instance => Box::new(ImdsCredentialsProvider::builder().configure(&config).build()),
     };
     let found = provider.provide_credentials().await.map_err(|error| {
         let why = format!("no credentials: {}", causes(&error));
-        if had_outage.load(Ordering::Relaxed) { Unavailable(why) } else { Wrong(why) }
+        if transport.had_outage() { Unavailable(why) } else { Wrong(why) }
     })?;
     let expiry = found.expiry().map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
     let expires_ms = expiry.map(|since| since.as_millis() as u64);
@@ -84,61 +84,51 @@ pub(super) fn of_file(path: &Path, text: io::Result<String>) -> Result<Session, 
     Ok(Session { key, token: None, expires_ms: None })
 }
 
-fn config_of(finder: &Finder, had_outage: Arc<AtomicBool>) -> ProviderConfig {
-    let network = finder.network.clone();
-    let barred_url = finder.barred_url.clone();
-    let client = http_client_fn(move |settings, _| {
-        SharedHttpConnector::new(Transport {
-            network: network.clone(),
-            timeout: settings.read_timeout().unwrap_or(REQUEST_TIMEOUT),
-            barred_url: barred_url.clone(),
-            had_outage: had_outage.clone(),
-        })
-    });
-    ProviderConfig::without_region()
-        .with_region(Some(Region::new(finder.region.clone())))
-        .with_http_client(client)
-}
-
-/// Sends the requests of AWS's providers, with the proxy and the authorities of all others.
-#[derive(Clone)]
-struct Transport {
-    network: Network,
-    timeout: Duration,
-    barred_url: Option<String>,
-    /// Whether the last request has failed in a way that passes. The providers' errors do not tell that from a refusal.
-    had_outage: Arc<AtomicBool>,
-}
-
-impl Transport {
-    async fn exchange(self, request: HttpRequest) -> Result<HttpResponse, BoxError> {
-        if self.barred_url.is_some_and(|url| request.uri().starts_with(&format!("{url}/"))) {
-            let advice = "unset it, or name their service in AWS_ENDPOINT_URL_STS or AWS_ENDPOINT_URL_SSO";
-            return Err(format!("AWS_ENDPOINT_URL would get the request for them: {advice}").into());
-        }
-        let request = request.try_into_http1x()?;
-        let request = request.map(|body| Full::new(Bytes::copy_from_slice(body.bytes().unwrap_or_default())));
-        self.had_outage.store(true, Ordering::Relaxed);
-        let exchanged =
-            timeout(self.timeout, self.network.http.exchange(request, RESPONSE_BYTES_MAX)).await?;
-        let answer = exchanged.map_err(|error| format!("the service {error}"))?;
-        let text = String::from_utf8_lossy(&answer.body);
-        let is_transient = answer.status >= 429 || TRANSIENT.iter().any(|code| text.contains(code));
-        self.had_outage.store(is_transient, Ordering::Relaxed);
-        let mut response = Response::builder().status(answer.status).body(answer.body.into())?;
-        *response.headers_mut() = answer.headers;
-        Ok(response.try_into()?)
+/// AWS's provider refuses a token that `echo` has written, and does not say why.
+async fn check_container_token(settings: &Settings) -> Result<(), CredentialsError> {
+    let Some(path) = settings.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") else { return Ok(()) };
+    if tokio::fs::read(path).await.is_ok_and(|token| token.ends_with(b"\n")) {
+        return Err(Wrong(format!("the token in {path} must not end with a line break")));
     }
+    Ok(())
 }
 
-impl HttpConnector for Transport {
-    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        HttpConnectorFuture::new(self.clone().exchange(request).map_err(ConnectorError::io))
-    }
+fn web_identity(role: Role, token_file: PathBuf, config: &ProviderConfig) -> impl ProvideCredentials + use<> {
+    let identity = StaticConfiguration {
+        web_identity_token_file: token_file,
+        role_arn: role.arn,
+        session_name: role.session_name,
+    };
+    WebIdentityTokenCredentialsProvider::builder().configure(config).static_configuration(identity).build()
 }
 
-impl std::fmt::Debug for Transport {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Transport").finish_non_exhaustive()
+fn single_sign_on(login: SingleSignOn, config: &ProviderConfig) -> SsoCredentialsProvider {
+    let mut builder = SsoCredentialsProvider::builder()
+        .configure(config)
+        .start_url(login.start_url)
+        .region(Region::new(login.region))
+        .account_id(login.account_id)
+        .role_name(login.role_name);
+    builder.set_session_name(login.session_name);
+    builder.build()
+}
+
+async fn assume_role(role: Role, base: Session, finder: &Finder, way: &Transport) -> AssumeRoleProvider {
+    let mut config = SdkConfig::builder()
+        .behavior_version(BehaviorVersion::latest())
+        .region(Region::new(finder.region.clone()))
+        .retry_config(RetryConfig::standard())
+        .time_source(SharedTimeSource::default())
+        .http_client(way.client());
+    config.set_endpoint_url(finder.settings.variable("AWS_ENDPOINT_URL_STS").map(str::to_owned));
+    let mut builder =
+        AssumeRoleProvider::builder(role.arn).configure(&config.build()).session_name(role.session_name);
+    if let Some(id) = role.external_id {
+        builder = builder.external_id(id);
     }
+    if let Some(duration) = role.duration {
+        builder = builder.session_length(duration);
+    }
+    let (id, secret) = base.key.reveal();
+    builder.build_from_provider(Credentials::new(id, secret, base.token.clone(), None, "source")).await
 }

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use watertable_client::Credentials;
 use watertable_core::model::TableName;
 use watertable_follow::{Destination, Origin, Remote, Source};
-use watertable_sdk::{Client, CredentialSource, Network, Provider, Settings, endpoints};
+use watertable_sdk::{Client, Network, Provider, Settings, endpoints};
 use watertable_wire::rpc::TcpConnector;
 
 use crate::cli::{Error, Global, sdk};
@@ -75,15 +75,9 @@ impl Ends {
         let named = aws.and_then(|url| endpoints::region_in(url)).map(str::to_owned);
         // Other servers take any region. If the credentials need the profiles, their error follows below.
         let region = named.or_else(|| self.region(&settings).ok()?).unwrap_or_else(|| sdk::REGION.to_owned());
-        let credentials = match (&global.access_key, &self.profile) {
-            (Some(key), _) => Ok(Provider::fixed(Some(key.clone()))),
-            (None, Some(name)) => {
-                Provider::of_source(&CredentialSource::Profile(name.clone()), &settings, &usual, &region)
-                    .or_else(|why| {
-                        if name == "default" && aws.is_none() { Ok(Provider::fixed(None)) } else { Err(why) }
-                    })
-            }
-            (None, None) => Provider::usual(&settings, &usual, &region, aws.is_some()),
+        let credentials = match &global.access_key {
+            Some(key) => Ok(Provider::fixed(Some(key.clone()))),
+            None => Provider::usual(self.profile.as_deref(), &settings, &usual, &region, aws.is_some()),
         };
         let credentials = credentials.map_err(Error::Invalid)?;
         let network = if global.ca.is_some() { sdk::direct_network(global)? } else { usual };
