@@ -56,6 +56,9 @@ pub enum Error {
     /// A person must decide.
     #[error("{0}")]
     Stopped(String),
+    /// The destination does not let the sink in. A sink that has worked waits: keys are replaced, and databases closed for a while.
+    #[error("{0}")]
+    Denied(String),
     /// The destination's rows together violate a constraint. No single item is at fault, so none can be set aside.
     #[error("{0}")]
     Violated(String),

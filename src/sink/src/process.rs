@@ -194,6 +194,7 @@ impl<'a> Process<'a> {
                     (why, REFUSALS.after(delay))
                 }
                 Err(Error::Unavailable(why)) => (why, RETRY_DELAY),
+                Err(Error::Denied(why)) if self.has_worked() => (why, REFUSALS.after(delay)),
                 Err(Error::Stopped(why) | Error::Violated(why))
                     if !self.is_retry && self.passes.lock().await.abandon_if_retrying() =>
                 {
@@ -221,6 +222,11 @@ impl<'a> Process<'a> {
                 return Ok(End::Interrupted);
             }
         }
+    }
+
+    /// Whether the destination has given this process its progress before.
+    fn has_worked(&self) -> bool {
+        !self.progress_ids.borrow().is_empty()
     }
 
     /// Shows a problem for some time. Breaks if the sink is asked to stop meanwhile.

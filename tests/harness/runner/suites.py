@@ -249,6 +249,7 @@ def sinks():
         part("mirrors", "postgres"),
         part("monitoring", "postgres"),
         part("nats", "nats-server"),
+        part("outages", "postgres"),
         part("postgres", "postgres"),
         part("progress", "postgres", "nats-server"),
         part("refusals", "postgres", "nats-server"),

@@ -319,7 +319,9 @@ impl Arguments {
 fn error_of(error: sink::Error) -> Error {
     match error {
         sink::Error::Invalid(why) => Error::Invalid(why),
-        sink::Error::Stopped(why) | sink::Error::Violated(why) => Error::Negative(why),
+        sink::Error::Stopped(why) | sink::Error::Denied(why) | sink::Error::Violated(why) => {
+            Error::Negative(why)
+        }
         sink::Error::Unavailable(why) => Error::Unavailable(why),
     }
 }

@@ -103,6 +103,7 @@ impl JetStream {
             | ConnectErrorKind::TimedOut
             | ConnectErrorKind::Io
             | ConnectErrorKind::MaxReconnects => Error::Unavailable(format!("{address}: {error}")),
+            ConnectErrorKind::AuthorizationViolation => Error::Denied(format!("{address}: {error}")),
             _ => Error::Stopped(format!("{address}: {error}")),
         })?;
         Ok(Self { client, prefix: prefix.to_owned(), replicas })

@@ -8,7 +8,11 @@
 
 mod api;
 
-use std::{cell::RefCell, fmt::Write, pin::pin};
+use std::{
+    cell::{Cell, RefCell},
+    fmt::Write,
+    pin::pin,
+};
 
 use async_trait::async_trait;
 use futures::TryStreamExt;
@@ -63,6 +67,8 @@ pub(super) struct OpenSearch<'a> {
     tables: &'a [Table],
     leases: Leases<'a, Api>,
     witnesses: RefCell<Vec<u64>>,
+    /// The most bytes in a bulk request. It falls when one is refused as too large.
+    bulk_bytes_max: Cell<usize>,
 }
 
 impl<'a> OpenSearch<'a> {
@@ -78,7 +84,12 @@ impl<'a> OpenSearch<'a> {
             }
             indexes.push(index);
         }
-        Ok(Self { tables: context.tables, leases: Leases::new(api, context), witnesses: RefCell::default() })
+        Ok(Self {
+            tables: context.tables,
+            leases: Leases::new(api, context),
+            witnesses: RefCell::default(),
+            bulk_bytes_max: Cell::new(usize::MAX),
+        })
     }
 
     /// Writes changes, each with a version of this type.
@@ -98,36 +109,76 @@ impl<'a> OpenSearch<'a> {
                 cause: format!("the id of a document has at most {ID_BYTES_MAX} bytes"),
             });
         }
-        if sent.is_empty() {
-            return Ok(bulk);
-        }
+        let lines: Vec<String> =
+            sent.iter().map(|(change, version)| bulk_lines(change, *version, version_type)).collect();
         let api = &self.leases.store;
-        let action = |change: &Change| if change.body.is_some() { "index" } else { "delete" };
-        let mut lines = String::new();
-        for (change, version) in &sent {
-            let target =
-                json!({ "_id": id_of(&change.key), "version": version, "version_type": version_type });
-            let _ = writeln!(lines, "{}", json!({ action(change): target }));
-            change.body.iter().for_each(|item| _ = writeln!(lines, "{item}"));
-        }
-        self.leases.ensure_held().await?;
         let alias = alias(&api.index(&progress.table));
         let path = format!("{alias}/_bulk?require_alias=true&filter_path=items.*.status,items.*.error");
-        let answer = api.call(Method::POST, &path, lines).await?;
+        let mut next = 0;
+        while next < sent.len() {
+            let part = next..next + count_fitting(&lines[next..], self.bulk_bytes_max.get());
+            let body = lines[part.clone()].concat();
+            let bytes = body.len();
+            self.leases.ensure_held().await?;
+            match api.post_unless_too_large(&path, body).await? {
+                Some(answer) => bulk.add(&sent[part.clone()], &answer)?,
+                None if part.len() > 1 => {
+                    self.bulk_bytes_max.set(bytes / 2);
+                    continue;
+                }
+                None => {
+                    let cause =
+                        format!("OpenSearch, or a proxy before it, takes no request of {bytes} bytes");
+                    match sent[next] {
+                        (change, _) if change.body.is_some() => bulk.refusals.push(Refusal { change, cause }),
+                        _ => return Err(Error::Unavailable(cause)),
+                    }
+                }
+            }
+            next = part.end;
+        }
+        Ok(bulk)
+    }
+}
+
+fn action(change: &Change) -> &'static str {
+    if change.body.is_some() { "index" } else { "delete" }
+}
+
+fn bulk_lines(change: &Change, version: u64, version_type: &str) -> String {
+    let target = json!({ "_id": id_of(&change.key), "version": version, "version_type": version_type });
+    let mut lines = format!("{}\n", json!({ action(change): target }));
+    change.body.iter().for_each(|item| _ = writeln!(lines, "{item}"));
+    lines
+}
+
+/// How many of the first texts fit into so many bytes, but at least one.
+fn count_fitting(texts: &[String], bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    let fitting = texts.iter().take_while(|text| {
+        bytes += text.len();
+        bytes <= bytes_max
+    });
+    fitting.count().max(1)
+}
+
+impl<'a> Bulk<'a> {
+    /// Adds what the answer to one request says.
+    fn add(&mut self, sent: &[(&'a Change, u64)], answer: &Value) -> Result<(), Error> {
         let results =
             answer["items"].as_array().filter(|all| all.len() == sent.len()).ok_or_else(incomplete)?;
-        for ((change, _), result) in sent.into_iter().zip(results) {
+        for (&(change, _), result) in sent.iter().zip(results) {
             let result = &result[action(change)];
             let status = result["status"].as_u64().ok_or_else(incomplete)?;
             let Some(error) = result.get("error") else { continue };
             let refusal = Refusal { change, cause: cause(error) };
             match failure(status, error) {
-                _ if error["type"] == "version_conflict_engine_exception" => bulk.conflicts.push(refusal),
-                Error::Stopped(_) if status == 400 && change.body.is_some() => bulk.refusals.push(refusal),
+                _ if error["type"] == "version_conflict_engine_exception" => self.conflicts.push(refusal),
+                Error::Stopped(_) if status == 400 && change.body.is_some() => self.refusals.push(refusal),
                 error => return Err(error),
             }
         }
-        Ok(bulk)
+        Ok(())
     }
 }
 

@@ -38,9 +38,17 @@ pub(super) fn failure(status: u64, error: &Value) -> Error {
         ["cluster_block_exception", "index_closed_exception"].iter().any(|kind| error["type"] == *kind);
     if is_blocked || matches!(status, 404 | 408 | 429 | 500..) {
         Error::Unavailable(text)
+    } else if matches!(status, 401 | 403) {
+        Error::Denied(text)
     } else {
         Error::Stopped(text)
     }
+}
+
+/// Whether an answer is in the words of OpenSearch. A proxy says 404 while the server behind it is away.
+fn is_own_answer(answer: &Value) -> bool {
+    answer["found"] == false
+        || answer["error"]["type"].as_str().is_some_and(|kind| kind.ends_with("_exception"))
 }
 
 pub(super) fn incomplete() -> Error {
@@ -111,7 +119,7 @@ impl Api {
     ) -> Result<Option<Value>, Error> {
         match self.send(method, path, body).await? {
             (200..300, answer) if answer.get("error").is_none() => Ok(Some(answer)),
-            (status, _) if status == absent => Ok(None),
+            (status, answer) if status == absent && is_own_answer(&answer) => Ok(None),
             // Another process has just made it.
             (_, answer) if answer["error"]["type"] == "resource_already_exists_exception" => {
                 Err(Error::replaced())
@@ -122,6 +130,19 @@ impl Api {
 
     pub(super) async fn call(&self, method: Method, path: &str, body: impl ToString) -> Result<Value, Error> {
         self.try_call(method, path, body.to_string(), 0).await?.ok_or_else(incomplete)
+    }
+
+    /// `None`: the body is too large for the server, or for a proxy before it.
+    pub(super) async fn post_unless_too_large(
+        &self,
+        path: &str,
+        body: String,
+    ) -> Result<Option<Value>, Error> {
+        match self.send(Method::POST, path, body).await? {
+            (200..300, answer) if answer.get("error").is_none() => Ok(Some(answer)),
+            (413, _) => Ok(None),
+            (status, answer) => Err(failure(status.into(), &answer["error"])),
+        }
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Option<Value>, Error> {

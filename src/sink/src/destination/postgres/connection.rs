@@ -7,7 +7,7 @@ use tokio::{task::JoinSet, time::timeout};
 use tokio_postgres::{
     Client, Config,
     config::{Host, SslMode},
-    error::SqlState,
+    error::{Severity, SqlState},
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -161,6 +161,13 @@ impl From<tokio_postgres::Error> for Error {
         if text.contains("server did not use channel binding") {
             text += ". Channel binding needs TLS, and a server's certificate that is not signed by ECDSA with SHA-512";
         }
-        if passes { Self::Unavailable(text) } else { Self::Stopped(text) }
+        // The server ends a session that it does not admit: for its password, its rights, or the state of its database.
+        let is_denied =
+            error.as_db_error().is_some_and(|said| said.parsed_severity() == Some(Severity::Fatal));
+        match (passes, is_denied) {
+            (true, _) => Self::Unavailable(text),
+            (false, true) => Self::Denied(text),
+            (false, false) => Self::Stopped(text),
+        }
     }
 }
