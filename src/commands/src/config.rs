@@ -74,6 +74,8 @@ pub struct Config {
     pub s3_region: String,
     /// Where its credentials come from: `env`, `file:PATH` or `role`.
     pub s3_credentials: CredentialSource,
+    /// How it is asked to encrypt objects: `aes256`, `kms` or `kms:KEY`. If absent: it is not asked.
+    pub s3_encryption: Option<String>,
     /// Endpoint for functions that are given by an AWS name or ARN: "http://host:port".
     pub function_endpoint: Option<String>,
     /// Addresses that triggers must not call: ranges, `private`, `loopback`; `allow-metadata`.
@@ -135,6 +137,7 @@ impl Default for Config {
             local_retention: "24h".to_owned(),
             buckets: Vec::new(),
             s3_endpoint: None,
+            s3_encryption: None,
             s3_region: "us-east-1".to_owned(),
             s3_credentials: CredentialSource::default(),
             function_endpoint: None,

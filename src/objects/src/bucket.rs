@@ -9,7 +9,7 @@ use super::{
     Location, S3Settings, ServerEncryption, Store,
     directory::Directory,
     s3::{self, Access, Features},
-    standard::{Client, Standard},
+    standard::{Client, Keys, Standard},
 };
 
 /// A store that the operator has named.
@@ -40,11 +40,12 @@ fn open(
         Location::S3(bucket, prefix) => {
             let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
             let access = Access::new(s3, connector)?;
-            let client = |features| -> Result<Client, String> {
-                let client = s3::open(bucket, s3, &access, features, encryption)?;
-                Ok(Arc::new(PrefixStore::new(client, prefix.clone())))
-            };
-            Ok(Arc::new(Standard::new(client(Features::Preferred)?, client(Features::Plain)?)))
+            let preferred = s3::open(bucket, s3, &access, Features::Preferred, encryption)?;
+            let plain = s3::open(bucket, s3, &access, Features::Plain, encryption)?;
+            let root = prefix.parts().map(|part| format!("{}/", part.as_ref())).collect();
+            let keys = Keys { bucket: Arc::new(plain.clone()), root };
+            let below_prefix = |bucket| -> Client { Arc::new(PrefixStore::new(bucket, prefix.clone())) };
+            Ok(Arc::new(Standard::new(below_prefix(preferred), below_prefix(plain), Some(keys))))
         }
     }
 }
@@ -71,7 +72,10 @@ impl Bucket {
     pub fn encryption(&self, requested: Option<ServerEncryption>) -> Option<ServerEncryption> {
         match self.location {
             Location::Directory(_) => None,
-            Location::S3(..) => requested.or(self.s3.endpoint.is_none().then_some(ServerEncryption::Aes256)),
+            Location::S3(..) => {
+                let of_aws = self.s3.endpoint.is_none().then_some(ServerEncryption::Aes256);
+                requested.or(self.s3.encryption.clone()).or(of_aws)
+            }
         }
     }
 

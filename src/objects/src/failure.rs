@@ -33,6 +33,9 @@ fn classify(path: &str, error: &object_store::Error) -> Error {
         return Error::Missing(path.to_owned());
     }
     let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+    if causes().any(|cause| cause.is::<object_store::path::Error>()) {
+        return Error::Refused(format!("the store has a key that cannot be read: {cause}"));
+    }
     // The errors of a connection say nothing of the store.
     let of_file = causes().find_map(|cause| cause.downcast_ref::<io::Error>()).filter(|_| response.is_none());
     match of_file.map(io::Error::kind) {
@@ -64,7 +67,9 @@ fn of_response(path: &str, status: StatusCode, body: &str) -> Error {
         _ if code == Some("NoSuchBucket") => {
             Error::NoBucket("The specified bucket does not exist".to_owned())
         }
-        404 => Error::Missing(path.to_owned()),
+        404 if code == Some("NoSuchKey") => Error::Missing(path.to_owned()),
+        // A proxy says so while the server behind it is away.
+        404 => Error::Unavailable(format!("the store has failed: {cause}, and not in the words of S3")),
         401 | 403 => denied(&cause),
         300..=407 | 410..=428 | 501 if !passes => refused(&cause),
         _ => Error::Unavailable(format!("the store has failed: {cause}")),
@@ -90,6 +95,10 @@ mod tests {
             of_response("a", StatusCode::from_u16(status).unwrap(), &body)
         };
         assert!(matches!(of(404, "NoSuchKey"), Error::Missing(_)));
+        assert!(matches!(
+            of_response("a", StatusCode::NOT_FOUND, "404 page not found"),
+            Error::Unavailable(_)
+        ));
         assert!(matches!(of(404, "NoSuchBucket"), Error::NoBucket(_)));
         assert!(matches!(of(403, "AccessDenied"), Error::Denied(_)));
         assert_eq!(of(400, "KeyTooLongError"), refused("KeyTooLongError: 403 Forbidden"));

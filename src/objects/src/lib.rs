@@ -41,11 +41,37 @@ pub trait Objects: Send + Sync {
     /// [`PAGE_OBJECTS`] or more.
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<Object>, Error>;
 
+    /// Like [`list`](Self::list), for the objects whose paths begin with a text.
+    async fn list_by_prefix(&self, prefix: &str, after: &str) -> Result<Vec<Object>, Error> {
+        list_in_folder_of(self, prefix, after).await
+    }
+
     /// The folders at the top.
     async fn folders(&self) -> Result<Vec<String>, Error>;
 
     /// Deletes those of the objects that exist.
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error>;
+}
+
+/// [`Objects::list_by_prefix`] for a store that lists only whole folders.
+async fn list_in_folder_of(
+    store: &(impl Objects + ?Sized),
+    prefix: &str,
+    after: &str,
+) -> Result<Vec<Object>, Error> {
+    let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
+    let mut after = after.to_owned();
+    let mut found = Vec::new();
+    loop {
+        let page = store.list(folder, &after).await?;
+        let may_precede = |last: &&Object| last.path.starts_with(prefix) || *last.path < *prefix;
+        let next = page.last().filter(|_| page.len() >= PAGE_OBJECTS).filter(may_precede).cloned();
+        found.extend(page.into_iter().filter(|object| object.path.starts_with(prefix)));
+        match next.filter(|_| found.len() < PAGE_OBJECTS) {
+            Some(last) => after = last.path,
+            None => return Ok(found),
+        }
+    }
 }
 
 /// A store that is shared.

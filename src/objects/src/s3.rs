@@ -1,6 +1,6 @@
 //! Buckets of S3, or of a server with its protocol.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, str::FromStr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::TryFutureExt;
@@ -11,23 +11,26 @@ use object_store::{
     client::{self, HttpConnector, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService},
 };
 use watertable_net::http_client::{HttpClient, HttpError};
-use watertable_sdk::{CredentialSource, Network, Provider, Settings};
+use watertable_sdk::{CredentialSource, Network, Provider, Settings, endpoints};
 use watertable_wire::rpc::Connector;
 
 /// How long one request may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest object that is read at once: a manifest.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
+const BUCKET_MARK: &str = "{bucket}";
 
 /// How S3 is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Settings {
-    /// The address of the server; absent: AWS.
+    /// The address of the server; absent: AWS. If it has `{bucket}`, the bucket's name goes there, and not into the path.
     pub endpoint: Option<String>,
     /// Its region.
     pub region: String,
     /// Where the credentials come from.
     pub credentials: CredentialSource,
+    /// For all objects, unless an export asks for another. Some buckets refuse a request without it.
+    pub encryption: Option<ServerEncryption>,
 }
 
 /// How a server is asked to encrypt objects.
@@ -37,6 +40,19 @@ pub enum ServerEncryption {
     Aes256,
     /// With this key of its key management service, or the default one.
     Kms(Option<String>),
+}
+
+impl FromStr for ServerEncryption {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, text.strip_prefix("kms:")) {
+            ("aes256", _) => Ok(Self::Aes256),
+            ("kms", _) => Ok(Self::Kms(None)),
+            (_, Some(key)) if !key.is_empty() => Ok(Self::Kms(Some(key.to_owned()))),
+            _ => Err(format!("--s3-encryption is aes256, kms or kms:KEY, and not `{text}`")),
+        }
+    }
 }
 
 /// Which parts of the protocol a client uses.
@@ -67,6 +83,18 @@ fn with_features(
     })
 }
 
+/// The address of the server, and whether it names the bucket already.
+fn endpoint_of(settings: &S3Settings, bucket: &str) -> Result<(String, bool), String> {
+    let Some(pattern) = &settings.endpoint else {
+        return Ok((endpoints::of_service("s3", &settings.region), false));
+    };
+    let endpoint = pattern.replace(BUCKET_MARK, bucket);
+    let uri =
+        endpoint.parse::<hyper::Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    uri.ok_or("--s3-endpoint is http://HOST:PORT or https://HOST:PORT")?;
+    Ok((endpoint, pattern.contains(BUCKET_MARK)))
+}
+
 pub(super) fn open(
     bucket: &str,
     settings: &S3Settings,
@@ -77,20 +105,16 @@ pub(super) fn open(
     // Callers repeat what has failed, and say so meanwhile.
     let retry =
         RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() };
-    let mut builder = AmazonS3Builder::new()
+    let (endpoint, has_bucket) = endpoint_of(settings, bucket)?;
+    let builder = AmazonS3Builder::new()
+        .with_endpoint(endpoint)
+        .with_virtual_hosted_style_request(has_bucket)
         .with_bucket_name(bucket)
         .with_region(&settings.region)
         .with_retry(retry)
         .with_credentials(Arc::new(Credentials(access.provider.clone())))
         .with_http_connector(Transport(access.network.http.clone()));
-    if let Some(endpoint) = &settings.endpoint {
-        let uri = endpoint
-            .parse::<hyper::Uri>()
-            .ok()
-            .filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
-        uri.ok_or("--s3-endpoint is http://HOST:PORT or https://HOST:PORT")?;
-        builder = builder.with_endpoint(endpoint);
-    }
+    let encryption = encryption.or(settings.encryption.as_ref());
     with_features(builder, features, encryption)?.build().map_err(|error| error.to_string())
 }
 
@@ -170,5 +194,33 @@ impl HttpService for Transport {
         *response.status_mut() = answer.status.try_into().unwrap_or(hyper::StatusCode::BAD_GATEWAY);
         *response.headers_mut() = answer.headers;
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_follows_the_region_and_may_name_the_bucket() {
+        let address = |endpoint: Option<&str>, region: &str| {
+            let credentials = "env".parse().unwrap();
+            let endpoint = endpoint.map(str::to_owned);
+            endpoint_of(
+                &S3Settings { endpoint, region: region.to_owned(), credentials, encryption: None },
+                "lake",
+            )
+        };
+        assert_eq!(address(None, "cn-north-1"), Ok(("https://s3.cn-north-1.amazonaws.com.cn".into(), false)));
+        assert_eq!(
+            address(None, "eusc-de-east-1"),
+            Ok(("https://s3.eusc-de-east-1.amazonaws.eu".into(), false))
+        );
+        assert_eq!(address(Some("https://s3.example"), "a"), Ok(("https://s3.example".into(), false)));
+        assert_eq!(
+            address(Some("https://{bucket}.s3.example"), "a"),
+            Ok(("https://lake.s3.example".into(), true))
+        );
+        assert!(address(Some("s3.example"), "a").is_err());
     }
 }

@@ -14,9 +14,14 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future, stream};
-use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, memory::InMemory, path::Path};
+use object_store::{
+    GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt,
+    list::{PaginatedListOptions, PaginatedListStore},
+    memory::InMemory,
+    path::Path,
+};
 
-use super::{Error, Object, Objects, PAGE_OBJECTS, Store, failure::run};
+use super::{Error, Object, Objects, PAGE_OBJECTS, Store, failure::run, list_in_folder_of};
 
 pub(super) type Client = Arc<dyn ObjectStore>;
 
@@ -25,9 +30,40 @@ pub(super) struct Standard {
     preferred: Client,
     /// Does neither.
     plain: Client,
+    /// Present if it is a bucket of S3.
+    keys: Option<Keys>,
     refuses_checksums: AtomicBool,
     refuses_bulk_delete: AtomicBool,
     is_unsorted: AtomicBool,
+}
+
+/// Lists a bucket by any beginning of its keys. Its other objects may be millions, and have keys that are no paths.
+pub(super) struct Keys {
+    pub bucket: Arc<dyn PaginatedListStore>,
+    /// What the keys of the store's objects begin with: a folder and a slash, or nothing.
+    pub root: String,
+}
+
+impl Keys {
+    /// At least `count` objects after a path, or all, in the server's order.
+    async fn list(&self, prefix: &str, after: &str, count: usize) -> Result<Vec<Object>, Error> {
+        let Self { bucket, root } = self;
+        let key_prefix = format!("{root}{prefix}");
+        let offset = (!after.is_empty()).then(|| format!("{root}{after}"));
+        let mut options = PaginatedListOptions { offset, ..PaginatedListOptions::default() };
+        let mut objects = Vec::new();
+        loop {
+            let page = run(prefix, bucket.list_paginated(Some(&key_prefix), options.clone())).await?;
+            // The marker of the root's own folder has no path below it.
+            objects.extend(page.result.objects.into_iter().filter_map(|meta| {
+                Some(Object { path: meta.location.as_ref().strip_prefix(root)?.to_owned(), bytes: meta.size })
+            }));
+            options.page_token = page.page_token;
+            if options.page_token.is_none() || objects.len() >= count {
+                return Ok(objects);
+            }
+        }
+    }
 }
 
 /// Whether a text is a path, or empty.
@@ -38,7 +74,7 @@ pub fn is_valid_path(text: &str) -> bool {
 /// An empty store in memory.
 pub fn in_memory() -> Store {
     let client: Client = Arc::new(InMemory::new());
-    Arc::new(Standard::new(client.clone(), client))
+    Arc::new(Standard::new(client.clone(), client, None))
 }
 
 fn parse(path: &str) -> Result<Path, Error> {
@@ -83,9 +119,9 @@ pub(super) async fn delete(client: &Client, paths: &[String]) -> Result<(), Erro
 }
 
 impl Standard {
-    pub(super) fn new(preferred: Client, plain: Client) -> Self {
+    pub(super) fn new(preferred: Client, plain: Client, keys: Option<Keys>) -> Self {
         let [refuses_checksums, refuses_bulk_delete, is_unsorted] = Default::default();
-        Self { preferred, plain, refuses_checksums, refuses_bulk_delete, is_unsorted }
+        Self { preferred, plain, keys, refuses_checksums, refuses_bulk_delete, is_unsorted }
     }
 
     /// Makes a request in one way and, if that is refused, in the other. `is_plain`: the way that has worked last.
@@ -131,6 +167,23 @@ impl Objects for Standard {
             self.is_unsorted.store(true, Ordering::Relaxed);
         }
         list_and_sort(&self.plain, folder, after).await
+    }
+
+    async fn list_by_prefix(&self, prefix: &str, after: &str) -> Result<Vec<Object>, Error> {
+        let Some(keys) = &self.keys else { return list_in_folder_of(self, prefix, after).await };
+        let mut objects = Vec::new();
+        if !self.is_unsorted.load(Ordering::Relaxed) {
+            objects = keys.list(prefix, after, PAGE_OBJECTS + 2).await?;
+            let is_sorted = objects.is_sorted() && objects.first().is_none_or(|first| *first.path >= *after);
+            self.is_unsorted.fetch_or(!is_sorted, Ordering::Relaxed);
+        }
+        if self.is_unsorted.load(Ordering::Relaxed) {
+            objects = keys.list(prefix, "", usize::MAX).await?;
+            objects.sort_unstable();
+        }
+        // The marker of a folder has lost its slash.
+        objects.retain(|object| *object.path > *after && object.path.starts_with(prefix));
+        Ok(objects)
     }
 
     async fn folders(&self) -> Result<Vec<String>, Error> {

@@ -1,7 +1,7 @@
 //! The addresses of AWS's services. Source: the endpoint rules that AWS publishes with its SDKs.
 
-const DOMAINS: [&str; 4] =
-    [".amazonaws.com", ".amazonaws.com.cn", ".api.aws", ".api.amazonwebservices.com.cn"];
+const DOMAINS: [&str; 5] =
+    [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu", ".api.aws", ".api.amazonwebservices.com.cn"];
 
 fn host_of(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
@@ -38,7 +38,11 @@ pub fn region_in(url: &str) -> Option<&str> {
 
 /// The usual address of a service.
 pub fn of_service(service: &str, region: &str) -> String {
-    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
     format!("https://{service}.{region}.{domain}")
 }
 

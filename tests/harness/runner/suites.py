@@ -365,7 +365,7 @@ UNITS = [
         ("tests/backups", "proto"),
     ),
     *parts("backups", ["holes"], tags=(WAITS,)),
-    *parts("backups", ["s3", "disaster"], [CONDA_VERSIONS], programs=("weed",)),
+    *parts("backups", ["s3", "disaster", "gateways"], [CONDA_VERSIONS], programs=("weed",)),
     *parts("templates", ["services", "apply"]),
     *parts("templates", ["owners"], tags=(WAITS,)),
     *parts("follow", ["follow", "cutover", "credentials", "recovery"], tags=(WAITS,)),

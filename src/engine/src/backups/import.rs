@@ -21,18 +21,15 @@ pub(super) async fn run(run: &Run<'_>, import: &Import) -> Result<(), Failure> {
     let (bucket, prefix) = (run.bucket(&import.bucket)?.store, import.prefix.as_str());
     let Some(filler) = Filler::new(run, &import.target) else { return Ok(()) };
     run.advance(|progress| *progress = JobProgress::default());
-    let (folder, mut after) = (prefix.rsplit_once('/').map_or("", |(folder, _)| folder), String::new());
+    let mut after = String::new();
     let mut rights = Rights::new(run, import, &bucket);
     loop {
-        let objects = run.in_bucket(&import.bucket, || bucket.list(folder, &after)).await?;
-        for object in objects.iter().filter(|object| object.path.starts_with(prefix) && object.bytes > 0) {
+        let objects = run.in_bucket(&import.bucket, || bucket.list_by_prefix(prefix, &after)).await?;
+        for object in objects.iter().filter(|object| object.bytes > 0) {
             rights.check(&object.path).await?;
             import_object(run, import, &bucket, &filler, object).await?;
         }
-        let has_more = |last: &&Object| {
-            objects.len() >= PAGE_OBJECTS && (last.path.starts_with(prefix) || *last.path < *prefix)
-        };
-        let Some(last) = objects.last().filter(has_more) else { return Ok(()) };
+        let Some(last) = objects.last().filter(|_| objects.len() >= PAGE_OBJECTS) else { return Ok(()) };
         after.clone_from(&last.path);
     }
 }

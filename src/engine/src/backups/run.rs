@@ -1,6 +1,6 @@
 //! What a job uses while it runs, and which failures end it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -17,28 +17,35 @@ use crate::node::{Error, Node};
 
 /// How often an object is asked for before it counts as missing or damaged: a store that has just started may not find it.
 const ATTEMPTS_MAX: u32 = 6;
-/// For how many intervals of the archive a bucket that is down is waited for. The archive itself is waited for without an end.
+/// For how many intervals of the archive a bucket that is down is waited for, and any store that has begun to deny access. An
+/// archive that is down is waited for without an end.
 const BUCKET_INTERVALS_MAX: u32 = 120;
 
 /// The failed attempts of one request.
 struct Attempts<'a> {
     /// Absent: it is for the archive.
     bucket: Option<&'a str>,
+    /// Whether that store has served this job before. A new key takes some time to be known, and a policy may be corrected.
+    has_worked: bool,
     started: Instant,
     /// Those that waiting does not cure.
     lasting: u32,
 }
 
 impl<'a> Attempts<'a> {
-    fn new(bucket: Option<&'a str>) -> Self {
-        Self { bucket, started: Instant::now(), lasting: 0 }
+    fn new(bucket: Option<&'a str>, has_worked: bool) -> Self {
+        Self { bucket, has_worked, started: Instant::now(), lasting: 0 }
     }
 
     /// Counts an attempt. Returns why the job fails, if it does.
     fn give_up(&mut self, error: &objects::Error, interval: Duration, now: Instant) -> Option<Failure> {
+        let is_overdue = now > self.started + BUCKET_INTERVALS_MAX * interval;
         let (code, attempts_max) = match error {
+            objects::Error::Denied(_) if self.has_worked => {
+                return is_overdue.then(|| Failure::new(Failure::DENIED, error.to_string()));
+            }
             objects::Error::Unavailable(_) => {
-                let bucket = self.bucket.filter(|_| now > self.started + BUCKET_INTERVALS_MAX * interval)?;
+                let bucket = self.bucket.filter(|_| is_overdue)?;
                 return Some(Failure::internal(format!("bucket {bucket} stays unavailable: {error}")));
             }
             objects::Error::NoBucket(_) => ("S3NoSuchBucket", 2),
@@ -60,11 +67,27 @@ pub(super) struct Run<'a> {
     /// The history that it reads.
     history: Option<HistoryId>,
     progress: Mutex<JobProgress>,
+    /// The stores that have served it: the names of buckets, and `None` for the archive.
+    working_stores: Mutex<BTreeSet<Option<String>>>,
+    /// Whether it had made progress before this run began.
+    has_worked_elsewhere: bool,
 }
 
 impl<'a> Run<'a> {
     pub(super) fn new(node: &'a Node, id: RecordId, job: &Job) -> Self {
-        Self { node, id, history: job.task.cut().map(|cut| cut.history), progress: Mutex::new(job.progress) }
+        Self {
+            node,
+            id,
+            history: job.task.cut().map(|cut| cut.history),
+            progress: Mutex::new(job.progress),
+            working_stores: Mutex::default(),
+            has_worked_elsewhere: job.progress != JobProgress::default(),
+        }
+    }
+
+    fn attempts<'b>(&self, bucket: Option<&'b str>) -> Attempts<'b> {
+        let has_served = self.working_stores.lock().contains(&bucket.map(str::to_owned));
+        Attempts::new(bucket, has_served || self.has_worked_elsewhere)
     }
 
     pub(super) fn progress(&self) -> JobProgress {
@@ -108,7 +131,10 @@ impl<'a> Run<'a> {
         result: Result<T, objects::Error>,
     ) -> Result<Option<T>, Failure> {
         let error = match result {
-            Ok(value) => return Ok(Some(value)),
+            Ok(value) => {
+                self.working_stores.lock().insert(attempts.bucket.map(str::to_owned));
+                return Ok(Some(value));
+            }
             Err(error) => error,
         };
         let access = self.node.archive();
@@ -118,10 +144,12 @@ impl<'a> Run<'a> {
             }
             return Err(failure);
         }
-        match (&error, attempts.bucket) {
-            (objects::Error::Unavailable(_), Some(bucket)) => access.note_bucket_failure(bucket, &error),
-            (objects::Error::Unavailable(_), None) => access.note_failure(&error),
-            _ => {}
+        let is_denial_awaited = attempts.has_worked && matches!(error, objects::Error::Denied(_));
+        if is_denial_awaited || matches!(error, objects::Error::Unavailable(_)) {
+            match attempts.bucket {
+                Some(bucket) => access.note_bucket_failure(bucket, &error),
+                None => access.note_failure(&error),
+            }
         }
         sleep(RETRY_DELAY).await;
         Ok(None)
@@ -132,7 +160,7 @@ impl<'a> Run<'a> {
     where
         F: Future<Output = Result<T, objects::Error>>,
     {
-        self.repeat(Attempts::new(None), request).await
+        self.repeat(self.attempts(None), request).await
     }
 
     /// The same for a request to the bucket with this name.
@@ -140,7 +168,7 @@ impl<'a> Run<'a> {
     where
         F: Future<Output = Result<T, objects::Error>>,
     {
-        self.repeat(Attempts::new(Some(bucket)), request).await
+        self.repeat(self.attempts(Some(bucket)), request).await
     }
 
     async fn repeat<T, F>(&self, mut attempts: Attempts<'_>, request: impl Fn() -> F) -> Result<T, Failure>
@@ -156,7 +184,7 @@ impl<'a> Run<'a> {
 
     /// [`Snapshot::next`], repeated likewise.
     pub(super) async fn next_items(&self, snapshot: &mut Snapshot<'_>) -> Result<Option<Items>, Failure> {
-        let mut attempts = Attempts::new(None);
+        let mut attempts = self.attempts(None);
         loop {
             if let Some(items) = self.check(&mut attempts, snapshot.next().await).await? {
                 return Ok(items);
@@ -195,11 +223,22 @@ mod tests {
     async fn a_refusal_ends_a_job_soon_and_only_the_archive_is_awaited_for_ever() {
         let second = Duration::from_secs(1);
         let seconds_until_failure = |bucket, error: objects::Error| {
-            let mut attempts = Attempts::new(bucket);
+            let mut attempts = Attempts::new(bucket, false);
             (0..10_000).find(|at| attempts.give_up(&error, second, Instant::now() + *at * second).is_some())
         };
         assert_eq!(seconds_until_failure(Some("b"), objects::Error::Refused(String::new())), Some(1));
         assert_eq!(seconds_until_failure(Some("b"), objects::Error::Unavailable(String::new())), Some(121));
         assert_eq!(seconds_until_failure(None, objects::Error::Unavailable(String::new())), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_has_worked_is_awaited_when_it_denies_access() {
+        let second = Duration::from_secs(1);
+        let denied = objects::Error::Denied(String::new());
+        let seconds_until_failure = |has_worked| {
+            let mut attempts = Attempts::new(None, has_worked);
+            (0..10_000).find(|at| attempts.give_up(&denied, second, Instant::now() + *at * second).is_some())
+        };
+        assert_eq!([false, true].map(seconds_until_failure), [Some(1), Some(121)]);
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Place {
     /// Key of older objects in the archive; `none` for objects that are not encrypted. May be given several times.
     #[arg(long, value_name = "SOURCE|none")]
     former_archive_key: Vec<String>,
-    /// Address of the S3 server [default: AWS].
+    /// Address of the S3 server; with {bucket} in its host for virtual-hosted addresses [default: AWS].
     #[arg(long, value_name = "URL")]
     s3_endpoint: Option<String>,
     /// Region of the S3 server [default: us-east-1].
@@ -45,6 +45,9 @@ pub(crate) struct Place {
     /// machine at AWS. Nowhere else is looked.
     #[arg(long, value_name = "SOURCE")]
     s3_credentials: Option<CredentialSource>,
+    /// Ask the S3 server to encrypt each object, for a bucket that demands it: aes256, kms or kms:KEY.
+    #[arg(long, value_name = "KIND")]
+    s3_encryption: Option<String>,
 }
 
 /// What a node does with the archive.
@@ -74,6 +77,7 @@ impl Place {
         config.archive = self.archive.or(config.archive.take());
         config.archive_key = self.archive_key.or(config.archive_key.take());
         config.s3_endpoint = self.s3_endpoint.or(config.s3_endpoint.take());
+        config.s3_encryption = self.s3_encryption.or(config.s3_encryption.take());
         self.s3_region.into_iter().for_each(|region| config.s3_region = region);
         self.s3_credentials.into_iter().for_each(|source| config.s3_credentials = source);
         if !self.former_archive_key.is_empty() {
@@ -100,8 +104,12 @@ fn settings_for(config: &Config, location: &Location) -> Result<S3Settings, Erro
     if matches!(location, Location::Directory(path) if path.exists() && !path.is_dir()) {
         return Err(Error::Invalid(format!("{location} is not a directory")));
     }
-    let (endpoint, region) = (config.s3_endpoint.clone(), config.s3_region.clone());
-    Ok(S3Settings { endpoint, region, credentials: config.s3_credentials.clone() })
+    Ok(S3Settings {
+        endpoint: config.s3_endpoint.clone(),
+        region: config.s3_region.clone(),
+        credentials: config.s3_credentials.clone(),
+        encryption: config.s3_encryption.as_deref().map(str::parse).transpose().map_err(Error::Invalid)?,
+    })
 }
 
 fn open(config: &Config, location: &Location, environment: &Environment) -> Result<Store, Error> {
