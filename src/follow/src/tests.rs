@@ -179,6 +179,21 @@ fn a_trimmed_record_that_was_applied_is_no_gap() {
 }
 
 #[test]
+fn a_pause_counts_from_the_last_page_even_if_too_few_were_empty_for_an_estimate() {
+    let mut story = Story::new(false);
+    story.world.model.write(1, Some(1), false, 0);
+    story.world.run(5_000);
+    story.world.model.now_ms += RETENTION_MS / 2;
+    story.world.run(3_000);
+    story.world.kill(story.follower);
+    story.world.model.now_ms += RETENTION_MS * 3 / 4;
+    story.world.model.write(1, Some(2), false, 0);
+    story.restart();
+    story.world.run(30_000);
+    assert_eq!((story.status(), story.world.model.copy[&1]), (Status::CaughtUp, 2));
+}
+
+#[test]
 fn a_follower_that_was_behind_goes_on_after_a_short_pause() {
     for does_roll_over in [false, true] {
         let mut story = Story::new(false);

@@ -68,7 +68,10 @@ pub(super) struct Shard {
     /// As it is stored, but for later times.
     pub progress: ShardProgress,
     pub version: u64,
+    /// The stored [`ShardProgress::read_ms`].
     stored_ms: u64,
+    /// The stored [`ShardProgress::asked_ms`], from which the next process counts its pause.
+    stored_asked_ms: u64,
     pub slot: Slot,
     steps: VecDeque<Step>,
     position: Position,
@@ -96,6 +99,7 @@ impl Shard {
         Self {
             id,
             stored_ms: progress.read_ms,
+            stored_asked_ms: progress.asked_ms,
             progress,
             version,
             slot: Slot::default(),
@@ -176,6 +180,7 @@ impl Shard {
         let Step { progress, writes, target, confirmed_ms } =
             self.steps.pop_front().expect("a step was being stored");
         self.stored_ms = progress.read_ms;
+        self.stored_asked_ms = progress.asked_ms;
         self.progress = ShardProgress { open_ms: self.progress.open_ms, ..progress };
         self.version += 1;
         self.confirmed_ms = confirmed_ms.or(self.confirmed_ms);
@@ -270,7 +275,9 @@ impl Shard {
                 _ => self.idle_pause_ms(is_at_end, sent),
             };
         let confirmed_ms = (is_direct && is_at_end == Some(true)).then_some(sent.monotonic_ms);
-        let is_stale = progress.read_ms > self.stored_ms + IDLE_STORE_MS.min(context.retention_ms / 8);
+        let interval_ms = IDLE_STORE_MS.min(context.retention_ms / 8);
+        let is_stale = progress.read_ms > self.stored_ms + interval_ms
+            || progress.asked_ms > self.stored_asked_ms + interval_ms;
         if count > 0 || progress.is_read || is_stale {
             self.push_step(&mut progress, batch, is_direct, confirmed_ms);
         } else {
