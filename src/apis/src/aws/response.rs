@@ -11,6 +11,9 @@ use super::{compression::Encoding, error::Fault, request::CONTENT_TYPE};
 /// Smaller responses are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 4 * 1024;
 static CHECKSUM: HeaderName = HeaderName::from_static("x-amz-crc32");
+static RETRY_AFTER: HeaderName = HeaderName::from_static("x-amz-retry-after");
+/// The pause that an SDK is asked to make after a 503. By itself it uses up its attempts within a fifth of a second.
+const RETRY_AFTER_MS: u32 = 2000;
 
 /// Marks the response to a request that was unavailable or throttled.
 #[derive(Clone, Copy)]
@@ -55,6 +58,9 @@ pub(crate) fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>
     }
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        headers.insert(&RETRY_AFTER, HeaderValue::from(RETRY_AFTER_MS));
+    }
     let body = match encoding.filter(|_| body.len() > COMPRESSED_BYTES_MIN) {
         None => body,
         Some(encoding) => {
@@ -67,4 +73,18 @@ pub(crate) fn respond(encoding: Option<Encoding>, result: Result<Vec<u8>, Fault>
     headers.insert(&CHECKSUM, HeaderValue::from(crc32fast::hash(&body)));
     *response.body_mut() = Body::from(body);
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use watertable_engine::node::Error;
+
+    use super::*;
+
+    #[test]
+    fn only_a_503_asks_for_a_pause() {
+        let pause = |error| respond(None, Err(Fault::Node(error))).headers().get(&RETRY_AFTER).cloned();
+        assert_eq!(pause(Error::DiskFull), Some(HeaderValue::from(2000)));
+        assert_eq!(pause(Error::Overloaded), None);
+    }
 }
