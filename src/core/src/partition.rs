@@ -98,7 +98,7 @@ pub use entry::{
 pub(crate) use entry::{ExpiryBackfill, TransactionPart};
 pub use error::Error;
 pub use evaluate::{Evaluation, ItemWriteOutput, WriteRejection, evaluate, rebuild_output};
-pub use expiry::{EXPIRY_PAST_SECS_MAX, backfill_expiry, expired_item, stale_expiry_keys};
+pub use expiry::{EXPIRY_PAST_SECS_MAX, backfill_expiry, expired_item, expiry_secs, stale_expiry_keys};
 pub use index::{
     HistoryStart, IndexFeedBatch, IndexSize, IndexState, are_too_large, check_put, index_entries,
 };

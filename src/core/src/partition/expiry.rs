@@ -101,6 +101,11 @@ pub fn expired_item(table: TableId, key: &[u8]) -> Bytes {
     stored_in(Space::Items, table, key.get(PREFIX_BYTES..).unwrap_or_default())
 }
 
+/// The time in a key of the expiry space, seconds since 1970.
+pub fn expiry_secs(key: &[u8]) -> u64 {
+    key.get(..PREFIX_BYTES).and_then(<[u8]>::last_chunk).map_or(0, |secs| u64::from_be_bytes(*secs))
+}
+
 /// What is stored under a key in the expiry space: only the key matters.
 pub(super) fn marker() -> Bytes {
     stored(0, &[])

@@ -272,6 +272,8 @@ impl Node {
         let help = "For how long the erasure of deleted values from the item store has been failing.";
         let purge_seconds = self.metrics().purge_backlog_seconds.load(Ordering::Relaxed);
         plain("storage_erasure_backlog_seconds", help, purge_seconds);
+        let help = "How long ago the oldest item expired whose deletion is behind.";
+        plain("expiry_backlog_seconds", help, self.metrics().expiry_backlog_seconds.load(Ordering::Relaxed));
         let help = "About how much of the log is past its time, and is kept for triggers and consumers that are behind.";
         plain("stream_backlog_bytes", help, self.metrics().backlog_bytes.load(Ordering::Relaxed));
         let help = "How much more the disk takes before the oldest of those records are deleted.";

@@ -39,6 +39,8 @@ pub(crate) struct Metrics {
     pub(super) backlog_bytes: AtomicU64,
     /// For how long the purge of the item store has been failing.
     pub(super) purge_backlog_seconds: AtomicU64,
+    /// How long ago the oldest item expired that is still to be deleted.
+    pub(super) expiry_backlog_seconds: AtomicU64,
     last_throttled: Mutex<Option<Instant>>,
     heavy: AtomicU64,
     entries: AtomicU64,
@@ -76,6 +78,10 @@ impl Metrics {
             Err(Error::Unknown | Error::Internal | Error::OnlyReplicaDamaged) => add(&self.writes_unknown, 1),
             Err(_) => add(&self.writes_rejected, 1),
         }
+    }
+
+    pub(crate) fn set_expiry_backlog(&self, seconds: u64) {
+        self.expiry_backlog_seconds.store(seconds, Ordering::Relaxed);
     }
 
     pub(super) fn record_read(&self, elapsed: Duration) {
