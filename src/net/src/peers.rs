@@ -7,8 +7,8 @@
 //! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
 //! - Where nothing between the nodes is in their way, `links` carry the messages and the calls. The streams then carry only pings.
 //!
-//! Every request has a timeout, chosen by the caller. The queue to a node is bounded: when it is full, a request fails at
-//! once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
+//! Every request has a timeout, chosen by the caller (`requests`). Entries wait for credit before they are queued (`flow`). The queue to
+//! a node is bounded: when it is full, a request fails at once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
 //! itself.
 //!
 //! Each pair of nodes has two connections, one for the requests of each node, instead of one for both. That costs one more
@@ -17,9 +17,11 @@
 mod calls;
 mod error;
 mod exchange;
+mod flow;
 mod framing;
 mod links;
 mod reach;
+mod requests;
 mod route;
 mod watchdog;
 
@@ -28,23 +30,19 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     time::{Instant, MissedTickBehavior, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, service::interceptor::InterceptedService, transport::Channel};
-use watertable_core::model::{
-    format,
-    id::{GroupId, NodeId},
-    limits::RPC_BYTES_MAX,
-};
+use watertable_core::model::{format, id::NodeId, limits::RPC_BYTES_MAX};
 use watertable_wire::rpc::{
     Connector, Presenting, Secrets, channel, connect_error, is_of_tls,
     wire::peer::{
@@ -54,7 +52,7 @@ use watertable_wire::rpc::{
 
 use self::{
     calls::Calls,
-    exchange::NOTIFICATION_ID,
+    flow::Flow,
     framing::Ticks,
     route::{Outbox, Route},
 };
@@ -62,6 +60,7 @@ pub use self::{
     calls::{Call, serve_calls},
     error::Error,
     exchange::{MessageResponse, serve_messages},
+    flow::{Credit, Lane},
     framing::LINK_MARK,
     links::IncomingLink,
 };
@@ -72,6 +71,8 @@ use crate::threads::GroupThreads;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval, in pings, at which a node that was never reached is looked for at other addresses.
 const SEARCH_PINGS: u32 = 10;
+/// How many snapshots are pulled from one node at a time. Each has a window of HTTP/2 in flight, and more would not be faster.
+const SNAPSHOTS_MAX: usize = 2;
 /// How often a lasting refusal by another node is logged.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -184,6 +185,9 @@ struct Peer {
     stream: Arc<Route>,
     /// The route of each group thread's latest link. It may be closed.
     links: Mutex<Vec<Option<Arc<Route>>>>,
+    flow: Flow,
+    /// Turns to pull a snapshot from it.
+    snapshots: Arc<Semaphore>,
     /// Whether the node has said on the current connection that it accepts links.
     accepts_links: watch::Sender<bool>,
     state: Mutex<PeerState>,
@@ -349,6 +353,8 @@ impl Peers {
             address: watch::Sender::new(address.to_owned()),
             stream,
             links: Mutex::new(vec![None; self.shared.threads.count()]),
+            flow: Flow::default(),
+            snapshots: Semaphore::new(SNAPSHOTS_MAX).into(),
             accepts_links: watch::Sender::new(false),
             state: Mutex::new(PeerState {
                 listed: is_listed.then(|| address.to_owned()),
@@ -392,44 +398,10 @@ impl Peers {
         self.shared.peers.lock().get(&node).cloned().ok_or(Error::Unreachable(node.0))
     }
 
-    fn route(&self, node: NodeId, group: GroupId) -> Option<Arc<Route>> {
-        Some(self.peer(node).ok()?.route(self.shared.threads.thread_of(group)))
-    }
-
-    /// Sends a message; the future returns the response, or fails after `timeout`. The message is queued when this
-    /// returns.
-    pub fn request(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        body: Body,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Body, Error>> + Send + 'static {
-        let id = self.shared.ids.fetch_add(1, Ordering::Relaxed);
-        let message = Message { group: group.0, id, body: Some(body) };
-        let queued = self.route(node, group).and_then(|route| Some((route.request(message)?, route)));
-        async move {
-            let (response, route) = queued.ok_or(Error::Unreachable(node.0))?;
-            match tokio::time::timeout(timeout, response).await {
-                Ok(Ok(Body::Refused(refused))) => {
-                    Err(Error::Refused { node: node.0, reason: refused.reason })
-                }
-                Ok(Ok(body)) => Ok(body),
-                Ok(Err(_)) => Err(Error::Unreachable(node.0)),
-                Err(_) => {
-                    route.forget(id);
-                    Err(Error::Timeout(node.0))
-                }
-            }
-        }
-    }
-
-    /// Sends a message that has no response, unless the queue is full.
-    pub fn notify(&self, node: NodeId, group: GroupId, body: Body) {
-        if let Some(route) = self.route(node, group) {
-            // A notification that does not fit is lost, as it may be on the network: all notifications are only hints.
-            route.send(Message { group: group.0, id: NOTIFICATION_ID, body: Some(body) });
-        }
+    /// Waits for a turn to pull a snapshot from a node.
+    pub async fn snapshot_turn(&self, node: NodeId) -> Result<OwnedSemaphorePermit, Error> {
+        let turns = self.peer(node)?.snapshots.clone();
+        Ok(turns.acquire_owned().await.expect("it is never closed"))
     }
 
     /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not accept the
@@ -688,6 +660,8 @@ fn on_frame(shared: &Shared, peer: &Peer, frame: Frame) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use super::*;
     use watertable_wire::rpc::TcpConnector;
 

@@ -34,7 +34,8 @@ use super::{
     damaged::DamagedMembers,
     leadership::Leadership,
     lease::{AckTracker, MonotonicClock, SendStamp},
-    log_store::{LogReader, LogStore},
+    log_reader::LogReader,
+    log_store::LogStore,
     machine::{Adapter, Children, StateMachine},
     network::NetworkFactory,
     protocol::{self, Bounds},
@@ -135,6 +136,8 @@ pub struct Group {
     pub(super) reads: Arc<ReadTracker>,
     /// Whether [`Group::stop`] was called.
     is_stopped_on_purpose: Arc<AtomicBool>,
+    /// Whether that call has ended.
+    has_stopped: Arc<AtomicBool>,
     lease_ms: u64,
     /// The time from which this member may vote. Before a restart it may have promised a leader not to vote for others
     /// within the lease. That promise is not stored, so the member waits for one lease.
@@ -238,6 +241,7 @@ impl Group {
         let fence = config.fence.max(config.log_store.lost_end());
         let rival = Rival::default();
         let network = NetworkFactory {
+            log: config.log_store.reader(),
             throttle: config.throttle,
             leadership: shared_leadership.clone(),
             peers: config.peers.clone(),
@@ -258,7 +262,13 @@ impl Group {
             (now, now, now + config.election_delay)
         };
         let (log, durable) = (config.log_store.reader(), config.log_store.durable());
-        let machine = Adapter { machine: config.machine, durable: (!is_catalog).then(|| durable.clone()) };
+        let has_stopped = Arc::<AtomicBool>::default();
+        let machine = Adapter {
+            machine: config.machine,
+            log: log.clone(),
+            durable: (!is_catalog).then(|| durable.clone()),
+            has_stopped: has_stopped.clone(),
+        };
         let raft = Raft::new(node, raft_config, network, config.log_store, machine).await;
         let raft = raft.map_err(|fatal| io::Error::other(without_preamble(&fatal.to_string())))?;
         backlogs.watch(raft.data_metrics());
@@ -280,6 +290,7 @@ impl Group {
             offers,
             reads: Arc::default(),
             is_stopped_on_purpose: Arc::default(),
+            has_stopped,
             lease_ms,
             votes_from,
             campaigns_from,
@@ -707,9 +718,9 @@ impl Group {
             let bounds = Bounds::of(&request);
             let response = match member.raft.append_entries(request).await {
                 Ok(result) => {
-                    let result = Some(protocol::append_result_to_wire(result, bounds));
+                    let answer = protocol::append_result_to_wire(result, bounds);
                     let is_damaged = member.is_damaged();
-                    Body::AppendAnswer(peer::AppendAnswer { result, is_unread, has_backlog, is_damaged })
+                    Body::AppendAnswer(peer::AppendAnswer { is_unread, has_backlog, is_damaged, ..answer })
                 }
                 Err(error) => refusal(&error),
             };
@@ -756,6 +767,7 @@ impl Group {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = self.id.0, %error, "a group did not stop cleanly");
         }
+        self.has_stopped.store(true, Ordering::Release);
     }
 }
 

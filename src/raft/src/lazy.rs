@@ -18,6 +18,7 @@ use watertable_core::model::id::NodeId;
 
 use super::{
     commits::Unread,
+    log_reader::is_stub,
     type_config::{TypeConfig, payload_bytes},
 };
 
@@ -74,6 +75,11 @@ impl Ranking {
     fn is_slower(&self, follower: NodeId) -> bool {
         self.standings().slower == Some((follower, LEAD))
     }
+}
+
+/// How much of a batch a request fills, bytes. A follower that gets stubs is behind, and must not wait.
+fn weight(request: &Request) -> usize {
+    request.entries.iter().map(|entry| if is_stub(entry) { BATCH_BYTES } else { payload_bytes(entry) }).sum()
 }
 
 /// Measures how long commits take, from the requests to a follower.
@@ -155,7 +161,7 @@ impl<S: Stream<Item = Request> + Unpin> Batches<S> {
     /// Adds the following requests to `batch`, until it has to be sent.
     async fn collect(&mut self, batch: &mut Request, due: Instant) {
         let Self { batcher, requests, commit_times, .. } = self;
-        let mut bytes: usize = batch.entries.iter().map(payload_bytes).sum();
+        let mut bytes = weight(batch);
         let mut commit_by = None;
         while bytes < BATCH_BYTES && batcher.is_lazy() && Instant::now() < due {
             let is_committed = batch.leader_commit >= batch.entries.last().map(|entry| entry.log_id);
@@ -179,7 +185,7 @@ impl<S: Stream<Item = Request> + Unpin> Batches<S> {
             if next.leader_commit > batch.leader_commit {
                 commit_by = None;
             }
-            bytes += next.entries.iter().map(payload_bytes).sum::<usize>();
+            bytes += weight(&next);
             batch.entries.extend(next.entries);
             batch.leader_commit = next.leader_commit;
         }

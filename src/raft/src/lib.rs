@@ -16,6 +16,8 @@
 //!   openraft never snapshots a partition by itself. After installing a snapshot, a replica receives everything above
 //!   the floor by ordinary replication, and skips what its items already contain. So it ends up with exact items *and*
 //!   the whole retained stream. The replica that needs a snapshot pulls it, chunk by chunk (`snapshot`).
+//! - *openraft holds the ids of entries, not their content* (`log_reader`). So neither a replay nor a follower that is behind takes
+//!   memory in proportion to the log. Followers get entries as fast as the way to their node carries them (`pacing`).
 //! - *Idle groups sleep*: they stop ticking on all replicas and cost nothing. A request wakes a group, and so does the
 //!   death of its leader's node (`sleep`).
 //! - *Commit notifications* are sent only to followers that serve reads (`commits`).
@@ -51,9 +53,11 @@ mod group;
 mod lazy;
 mod leadership;
 mod lease;
+mod log_reader;
 mod log_store;
 mod machine;
 mod network;
+mod pacing;
 mod partition_machine;
 mod protocol;
 mod rival;

@@ -1,18 +1,15 @@
 //! openraft's log storage, on top of the node's log.
 
 use std::{
-    fmt::Debug,
     io,
-    ops::{Bound, RangeBounds},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use openraft::{
-    EntryPayload, LogState, OptionalSend, RaftLogReader,
+    EntryPayload, LogState, OptionalSend,
     storage::{IOFlushed, RaftLogStorage},
 };
 use tokio::{
@@ -25,20 +22,11 @@ use watertable_net::threads::after_ready_tasks;
 use watertable_storage::aside;
 
 use super::backoff::Backoff;
+use super::log_reader::LogReader;
 use super::type_config::{
-    Entry, LogId, Members, Proposal, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote,
-    log_id, position, vote,
+    Entry, LogId, Members, Proposal, TypeConfig, Vote, decode_vote, encode_entry, encode_vote, log_id,
+    position, vote,
 };
-
-/// Bytes of entries per replication message: well below the limit of an RPC.
-const READ_BYTES: usize = 2 * 1024 * 1024;
-
-/// For how long a read of damaged entries waits for their repair, and the pause between its attempts. To openraft, a failed
-/// read is the end of the group.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
-const REPAIR_PAUSE: Duration = Duration::from_millis(100);
-/// For how long one read for a follower waits. openraft cannot trim the log or end its leadership meanwhile.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Saves the votes again that were lost with the end of the log. No group may have started yet. Errors: the disk is full.
 pub async fn restore_lost_votes(log: &Log) -> io::Result<()> {
@@ -53,12 +41,6 @@ pub async fn restore_lost_votes(log: &Log) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether an error says that the log's files could not be read.
-fn is_unreadable(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    cause.is_some_and(watertable_log::Error::is_unreadable)
-}
-
 /// One group's part of the log.
 pub struct LogStore {
     reader: LogReader,
@@ -67,25 +49,13 @@ pub struct LogStore {
     pub(super) backoff: Backoff,
 }
 
-/// Reads one group's part of the log.
-#[derive(Clone)]
-pub(crate) struct LogReader {
-    log: Log,
-    group: GroupId,
-    /// The index after the last entry submitted. If the log lacks an entry below it, the disk refused that entry:
-    /// reading it is an error, not the end of the log.
-    submitted_end: Arc<AtomicU64>,
-    /// The index of the last entry for a follower whose damage this reader has logged.
-    reported_damage: Option<u64>,
-}
-
 impl LogStore {
     /// Opens the part of `group`.
     pub fn new(log: Log, group: GroupId) -> Self {
         let last = log.state(group).and_then(|state| state.last).map(|last| last.index);
         let submitted_end = Arc::new(AtomicU64::new(last.map_or(0, |last| last + 1)));
         Self {
-            reader: LogReader { log, group, submitted_end, reported_damage: None },
+            reader: LogReader { log, group, submitted_end },
             durable: watch::Sender::new(last),
             backoff: Backoff::default(),
         }
@@ -217,128 +187,6 @@ impl LogStore {
         });
         self.submit(|log| submit(log, on_done));
         done.await.map_err(|_| io::Error::other("the log was closed"))?.map_err(io::Error::other)
-    }
-}
-
-impl RaftLogReader<TypeConfig> for LogReader {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let range = (range.start_bound().cloned(), range.end_bound().cloned());
-        // openraft gives a range in this form only when it wants the id of an entry, and ignores the payload.
-        if let (Bound::Included(index), Bound::Included(last)) = range
-            && index == last
-        {
-            return self.read_for_id(index);
-        }
-        self.read_patiently(range, usize::MAX, REPAIR_TIMEOUT).await
-    }
-
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let range = (Bound::Included(start), Bound::Excluded(end));
-        match self.read_patiently(range, READ_BYTES, REPLICATION_TIMEOUT).await {
-            // Only replication reads in this way. An error would stop the node, although only one follower lacks the entries.
-            // Without entries, openraft sends a heartbeat, and asks again.
-            Err(error) if is_unreadable(&error) => {
-                if self.reported_damage.replace(start) != Some(start) {
-                    tracing::warn!(group = self.group.0, index = start, %error, "could not read an entry for a follower; retrying");
-                }
-                Ok(Vec::new())
-            }
-            read => read,
-        }
-    }
-
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let vote = self.log.state(self.group).and_then(|state| state.vote);
-        vote.map(|bytes| decode_vote(&bytes)).transpose()
-    }
-}
-
-impl LogReader {
-    /// Trims the log without waiting for the result. Only for entries that openraft has scheduled to purge.
-    pub(crate) fn trim(&self, upto: Position) {
-        aside(|| self.log.trim(self.group, upto, Box::new(drop)));
-    }
-
-    /// The last position in the log.
-    pub(super) fn last(&self) -> Option<Position> {
-        self.log.state(self.group)?.last
-    }
-
-    /// Reads one entry, or makes a blank one with the same id if the entry is damaged. A group looks up ids while it starts. It
-    /// cannot wait for a repair then, because repairs need the catalog's group.
-    fn read_for_id(&self, index: u64) -> io::Result<Vec<Entry>> {
-        match self.read(index..=index, usize::MAX) {
-            Err(error) if is_unreadable(&error) => {
-                let term = self.log.term_of(self.group, index).map_err(io::Error::other)?.ok_or(error)?;
-                Ok(vec![Entry { log_id: log_id(Position::new(term, index)), payload: EntryPayload::Blank }])
-            }
-            result => result,
-        }
-    }
-
-    /// A failed read makes the node repair its log. This waits for that.
-    async fn read_patiently(
-        &self,
-        range: (Bound<u64>, Bound<u64>),
-        bytes_max: usize,
-        timeout: Duration,
-    ) -> io::Result<Vec<Entry>> {
-        let mut waited = Duration::ZERO;
-        loop {
-            match self.read(range, bytes_max) {
-                Err(error) if is_unreadable(&error) && waited < timeout && !self.log.is_beyond_repair() => {}
-                result => return result,
-            }
-            tokio::time::sleep(REPAIR_PAUSE).await;
-            waited += REPAIR_PAUSE;
-        }
-    }
-
-    fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        // Loaded before the state, so that the state includes everything submitted by then.
-        let submitted_end = self.submitted_end.load(Ordering::Acquire);
-        let Some(state) = self.log.state(self.group) else { return Ok(Vec::new()) };
-        let from = match range.start_bound() {
-            Bound::Included(from) => *from,
-            Bound::Excluded(before) => before + 1,
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(last) => last.saturating_add(1),
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
-        let from = from.max(state.first_index);
-        let logged_end = state.last.map_or(0, |last| last.index + 1);
-        if logged_end < end.min(submitted_end) {
-            return Err(io::Error::other(format!(
-                "the disk refused entries of group {} from {logged_end} on",
-                self.group
-            )));
-        }
-        let end = end.min(logged_end);
-        let mut entries = Vec::new();
-        let (mut next, mut bytes_left) = (from, bytes_max);
-        while next < end {
-            let read = || self.log.read_before_damage(self.group, next, end, bytes_left);
-            let read = if self.log.is_in_tail(self.group, next) { read() } else { aside(read) };
-            let read = read.map_err(io::Error::other)?;
-            if read.is_empty() {
-                break;
-            }
-            for (at, bytes) in read {
-                next = at.index + 1;
-                bytes_left = bytes_left.saturating_sub(bytes.len());
-                entries.push(decode_entry(at, bytes)?);
-            }
-            if bytes_left == 0 || bytes_max != usize::MAX {
-                break;
-            }
-        }
-        Ok(entries)
     }
 }
 

@@ -1,6 +1,14 @@
 //! The interface of a replicated state machine, and its adapter to openraft.
 
-use std::io;
+use std::{
+    collections::VecDeque,
+    io,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
@@ -16,6 +24,7 @@ use watertable_core::model::{
 use watertable_core::partition::entry::uncompressed_len;
 
 use super::{
+    log_reader::{LogReader, STUBS_MAX},
     snapshot::{Snapshot, SnapshotData, SnapshotSender, Spool},
     type_config::{
         LogId, LoggedMembers, Members, Proposal, SnapshotMeta, StoredMembership, TypeConfig, decode_entry,
@@ -23,8 +32,8 @@ use super::{
     },
 };
 
-/// A batch is committed once its entries exceed this many bytes.
-const BATCH_BYTES: usize = 4 * 1024 * 1024;
+/// A batch is committed once its entries exceed this many bytes. Other groups run between batches.
+const BATCH_BYTES: usize = 1024 * 1024;
 
 /// The state that a group replicates: a partition, or the catalog. An error in `apply`, `commit` or `import` stops the
 /// group.
@@ -105,11 +114,53 @@ impl Payload {
 /// Runs a [`StateMachine`] for openraft.
 pub(super) struct Adapter {
     pub machine: Box<dyn StateMachine>,
+    pub log: LogReader,
     /// The index of the last entry that is durable on this node. If present, no later entry is applied.
     pub durable: Option<watch::Receiver<Option<u64>>>,
+    /// Set once the member has stopped. openraft does not wait for its state machine then, and the replica may be removed next.
+    pub has_stopped: Arc<AtomicBool>,
 }
 
+/// Those who wait for the results of entries, in the order of their indexes.
+type Proposers = VecDeque<(u64, ApplyResponder<TypeConfig>)>;
+
 impl Adapter {
+    /// The first part of a range that may be applied. Waits until there is one.
+    async fn durable_part(&mut self, range: Range<u64>) -> io::Result<Range<u64>> {
+        let Some(durable) = &mut self.durable else { return Ok(range) };
+        let synced = durable.wait_for(|durable| *durable >= Some(range.start)).await;
+        let last = synced.map_err(|_| io::Error::other("the log was closed"))?.expect("it is past an index");
+        Ok(range.start..range.end.min(last + 1))
+    }
+
+    /// Applies and commits the first entries of a range. Returns the index after them.
+    async fn apply_batch(&mut self, mut range: Range<u64>, proposers: &mut Proposers) -> io::Result<u64> {
+        let mut responses = Vec::new();
+        let mut batch_bytes = 0;
+        while !range.is_empty() && batch_bytes < BATCH_BYTES {
+            for entry in self.log.read_patiently(range.clone()).await? {
+                let at = position(&entry.log_id);
+                assert_eq!(at.index, range.start, "entries are applied in order");
+                if let EntryPayload::Normal(Proposal(bytes)) = &entry.payload {
+                    batch_bytes += uncompressed_len(bytes);
+                }
+                let response = self.machine.apply(at, Payload::of(entry.payload))?;
+                let proposer = proposers.pop_front_if(|(index, _)| *index == at.index);
+                responses.extend(proposer.map(|(_, responder)| (responder, response)));
+                range.start += 1;
+                // Compressed entries may be far larger than their chunk.
+                if batch_bytes >= 4 * BATCH_BYTES {
+                    break;
+                }
+            }
+        }
+        self.machine.commit()?;
+        for (responder, response) in responses {
+            responder.send(response);
+        }
+        Ok(range.start)
+    }
+
     fn snapshot(&self) -> Option<Snapshot> {
         let LogPoint { at, membership } = self.machine.snapshot_point();
         let meta =
@@ -138,33 +189,31 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         Ok((at.map(log_id), stored_membership(&membership)))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, mut stubs: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let (mut responses, mut batch_bytes) = (Vec::new(), 0);
+        let mut proposers = Proposers::new();
+        let mut named: Option<Range<u64>> = None;
+        while let Some((stub, responder)) = stubs.try_next().await? {
+            let index = stub.log_id.index;
+            named.get_or_insert(index..index).end = index + 1;
+            proposers.extend(responder.map(|responder| (index, responder)));
+        }
+        let Some(mut range) = named else { return Ok(()) };
+        if range.end - range.start >= STUBS_MAX as u64 {
+            range.start = self.machine.applied().at.map_or(0, |at| at.index + 1);
+        }
         loop {
-            let next = entries.try_next().await?;
-            if next.is_none() || batch_bytes > BATCH_BYTES {
-                self.machine.commit()?;
-                batch_bytes = 0;
-                for (responder, response) in responses.drain(..) {
-                    ApplyResponder::send(responder, response);
-                }
+            let durable = self.durable_part(range.clone()).await?;
+            if self.has_stopped.load(Ordering::Acquire) {
+                return Ok(());
             }
-            let Some((entry, responder)) = next else { return Ok(()) };
-            let at = position(&entry.log_id);
-            if let Some(durable) = &mut self.durable
-                && *durable.borrow() < Some(at.index)
-            {
-                let synced = durable.wait_for(|durable| *durable >= Some(at.index)).await;
-                synced.map_err(|_| io::Error::other("the log was closed"))?;
+            range.start = self.apply_batch(durable, &mut proposers).await?;
+            if range.is_empty() {
+                return Ok(());
             }
-            if let EntryPayload::Normal(Proposal(bytes)) = &entry.payload {
-                batch_bytes += uncompressed_len(bytes);
-            }
-            let response = self.machine.apply(at, Payload::of(entry.payload))?;
-            responses.extend(responder.map(|responder| (responder, response)));
+            tokio::task::yield_now().await;
         }
     }
 

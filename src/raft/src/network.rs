@@ -2,11 +2,12 @@
 
 use std::{
     future::{Future, ready},
+    io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, TryFutureExt, stream};
+use futures::{FutureExt, Stream, StreamExt, future::OptionFuture, stream};
 use openraft::{
     AnyError, EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
@@ -17,6 +18,7 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use watertable_core::model::id::{GroupId, NodeId};
 use watertable_net::peers::Peers;
@@ -30,20 +32,23 @@ use super::{
     lazy::{Batcher, Ranking},
     leadership::Leadership,
     lease::AckTracker,
+    log_reader::LogReader,
+    pacing::{Chunk, Pacer, probe_for},
     protocol::{self, Bounds},
     rival::{Candidate, Rival},
     snapshot::{Snapshot, SnapshotData},
     throttle::Throttle,
-    type_config::{TypeConfig, Vote, payload_bytes},
+    type_config::{LogId, TypeConfig, Vote},
 };
 
 /// Most append requests in flight to one replica.
 const PIPELINE_DEPTH: usize = 32;
 /// How long a replica may take to pull and install a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// How long an append or a vote may take: longer than a heartbeat, since it waits for the receiver's disk.
+/// How long a vote may take, or an append that has arrived: longer than a heartbeat, since it waits for the receiver's disk.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
+type Request = AppendEntriesRequest<TypeConfig>;
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes one group's connections.
@@ -60,6 +65,7 @@ pub(super) struct NetworkFactory {
     /// Has one receiver for each replica that is receiving a snapshot from this one.
     pub offers: watch::Sender<()>,
     pub ranking: Ranking,
+    pub log: LogReader,
     pub throttle: Arc<Throttle>,
     /// Set once the member has started.
     pub leadership: Arc<OnceLock<Leadership>>,
@@ -77,10 +83,9 @@ pub(super) struct Network {
     rival: Rival,
     offers: watch::Sender<()>,
     batcher: Batcher,
-    throttle: Arc<Throttle>,
-    leadership: Arc<OnceLock<Leadership>>,
-    /// The commit index when the first entries were sent.
-    history_end: OnceLock<u64>,
+    pacer: Pacer,
+    /// Up to where the replica's log matched, by its last response in a stream.
+    matched: Mutex<Option<LogId>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -97,11 +102,14 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             rival,
             offers,
             ranking,
+            log,
             throttle,
             leadership,
         } = self.clone();
-        let (target, history_end) = (NodeId(target), OnceLock::new());
+        let target = NodeId(target);
         let batcher = Batcher { follower: target, ranking, unread: Unread::default() };
+        let pacer = Pacer::new(peers.clone(), target, log, throttle, leadership);
+        let matched = Mutex::default();
         Network {
             peers,
             group,
@@ -113,36 +121,15 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             rival,
             offers,
             batcher,
-            throttle,
-            leadership,
-            history_end,
+            pacer,
+            matched,
         }
     }
 }
 
 impl Network {
-    fn request(
-        &self,
-        body: Body,
-        timeout: Duration,
-    ) -> impl Future<Output = RpcResult<Body>> + Send + 'static {
-        let pending = self.peers.request(self.target, self.group, body, timeout);
-        pending.map(|result| result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error))))
-    }
-
-    fn is_voter(&self) -> bool {
-        self.leadership.get().is_none_or(|it| it.is_voter(self.target.0))
-    }
-
-    /// How many bytes of a request count against the rate of moves: the old entries that a learner catches up with. Newer
-    /// ones do not, or it might never catch up with a busy partition.
-    fn history_bytes(&self, request: &AppendEntriesRequest<TypeConfig>) -> usize {
-        let Some(first) = request.entries.first() else { return 0 };
-        let end = *self.history_end.get_or_init(|| request.leader_commit.map_or(0, |at| at.index));
-        if first.log_id.index > end || self.is_voter() {
-            return 0;
-        }
-        request.entries.iter().map(payload_bytes).sum()
+    async fn request(&self, body: Body, timeout: Duration) -> RpcResult<Body> {
+        self.peers.request(self.target, self.group, body, timeout).await.map_err(unreachable)
     }
 
     async fn request_vote(
@@ -158,32 +145,70 @@ impl Network {
         }
     }
 
+    /// The requests of a stream that get responses.
+    fn answered<'a>(
+        &'a self,
+        first: Option<Request>,
+        others: impl Stream<Item = Request> + 'a,
+    ) -> impl Stream<Item = Request> + 'a {
+        let is_doubtful = |first: &&Request| first.prev_log_id != *self.matched.lock();
+        if let Some(probe) = first.as_ref().filter(is_doubtful).and_then(probe_for) {
+            // openraft begins another stream after the response.
+            return stream::iter([probe]).left_stream();
+        }
+        let others = others.filter_map(|request| {
+            if !request.entries.is_empty() {
+                return ready(Some(request));
+            }
+            // It is only a commit notification. If it is lost, the next heartbeat replaces it.
+            self.peers.notify(self.target, self.group, Body::Append(protocol::append_to_wire(request)));
+            ready(None)
+        });
+        stream::iter(first).chain(others).right_stream()
+    }
+
+    /// Queues a chunk. The future returns whether the follower has taken all of it, and the response.
     fn append(
         &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = RpcResult<AppendResult<TypeConfig>>> + Send + 'static {
+        Chunk { request, credit }: Chunk,
+    ) -> impl Future<Output = RpcResult<(bool, AppendResult<TypeConfig>)>> + Send + use<> {
         let (term, sent) = (request.vote.leader_id.term, self.acks.stamp());
         let (acks, backlogs) = (self.acks.clone(), self.backlogs.clone());
         let damaged = self.damaged.clone();
         let Batcher { follower, ranking, unread } = self.batcher.clone();
-        let ranked = request.entries.last().filter(|_| self.is_voter()).map(|entry| entry.log_id.index);
+        let ranked =
+            request.entries.last().filter(|_| self.pacer.is_for_voter()).map(|entry| entry.log_id.index);
         let bounds = Bounds::of(&request);
-        let pending = self.request(Body::Append(protocol::append_to_wire(request)), APPEND_TIMEOUT);
+        let body = Body::Append(protocol::append_to_wire(request));
+        let Self { peers, target, group, .. } = self;
+        let pending = match credit {
+            Some(credit) => {
+                peers.request_with_credit(*target, *group, body, credit, APPEND_TIMEOUT).left_future()
+            }
+            None => peers.request(*target, *group, body, APPEND_TIMEOUT).right_future(),
+        };
         pending.map(move |response| {
-            let Body::AppendAnswer(response) = response? else { return Err(unexpected()) };
+            let Body::AppendAnswer(response) = response.map_err(unreachable)? else {
+                return Err(unexpected());
+            };
             unread.set(response.is_unread);
             backlogs.record(follower, response.has_backlog);
             damaged.record(follower, response.is_damaged);
-            let result = protocol::append_result_from_wire(response.result.ok_or_else(unexpected)?, bounds);
+            let result = protocol::append_result_from_wire(response, bounds).ok_or_else(unexpected)?;
             if !matches!(result, Err(AppendError::HigherVote(_))) {
                 acks.record(term, follower.0, sent);
             }
-            if let Some(index) = ranked.filter(|_| result == Ok(bounds.last)) {
+            let is_whole = result == Ok(bounds.last);
+            if let Some(index) = ranked.filter(|_| is_whole) {
                 ranking.record(follower, index);
             }
-            Ok(result)
+            Ok((is_whole, result))
         })
     }
+}
+
+fn unreachable<E: std::error::Error + 'static>(error: E) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&error))
 }
 
 fn unexpected() -> RPCError<TypeConfig> {
@@ -198,7 +223,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> RpcResult<AppendResult<TypeConfig>> {
-        self.append(request).await
+        // A partial success is a valid response.
+        let chunk = std::pin::pin!(self.pacer.chunks(stream::iter([request]))).next().await;
+        let chunk = chunk.expect("a request has a chunk").map_err(unreachable)?;
+        Ok(self.append(chunk).await?.1)
     }
 
     /// Pipelines the requests. The stream ends at the first response that is not a full success.
@@ -211,34 +239,31 @@ impl RaftNetworkV2<TypeConfig> for Network {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let this = &*self;
-        let mut is_first = true;
         let batched = Box::pin(self.batcher.clone().apply(input));
         let needed = self.batcher.unread.clone().skip_notifications(batched);
-        let responses = needed
-            .filter_map(move |request| {
-                // After the first request, one without entries is only a commit notification. If it is lost, the next
-                // heartbeat replaces it.
-                if std::mem::take(&mut is_first) || !request.entries.is_empty() {
-                    return ready(Some(request));
-                }
-                this.peers.notify(this.target, this.group, Body::Append(protocol::append_to_wire(request)));
-                ready(None)
-            })
-            .then(move |request| match this.history_bytes(&request) {
-                0 => ready(request).left_future(),
-                bytes => this.throttle.admit(bytes).map(|()| request).boxed().right_future(),
-            })
-            .map(move |request| {
-                let last = Bounds::of(&request).last;
-                // Queued here, in order; only the response is awaited later.
-                this.append(request).map_ok(move |result| (result == Ok(last), result))
-            })
-            .buffered(PIPELINE_DEPTH);
+        let answered =
+            Box::pin(needed.fuse()).into_future().map(|(first, others)| this.answered(first, others));
+        let answered = answered.flatten_stream();
+        // Queued here, in order; only the response is awaited later.
+        let queue = move |chunk: io::Result<Chunk>| {
+            let queued = chunk.map(|chunk| this.append(chunk)).map_err(unreachable);
+            async move { queued?.await }
+        };
+        let queued = self.pacer.chunks(Box::pin(answered)).map(queue).fuse().boxed();
+        // The first request goes alone: after a conflict, or for a follower that is stuck, the others would be sent in vain.
+        let responses = queued.into_future().then(|(first, others)| async move {
+            let first = OptionFuture::from(first).await;
+            stream::iter(first).chain(others.buffered(PIPELINE_DEPTH))
+        });
+        let responses = responses.flatten_stream();
         let responses: BoxStream<'s, RpcResult<_>> = Box::pin(responses);
-        let until_failure = stream::unfold(Some(responses), |state| async move {
+        let until_failure = stream::unfold(Some(responses), move |state| async move {
             let mut responses = state?;
             match responses.next().await? {
-                Ok((is_whole, result)) => Some((Ok(result), is_whole.then_some(responses))),
+                Ok((is_whole, result)) => {
+                    *this.matched.lock() = result.as_ref().ok().copied().flatten();
+                    Some((Ok(result), is_whole.then_some(responses)))
+                }
                 Err(error) => Some((Err(error), None)),
             }
         });

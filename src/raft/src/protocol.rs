@@ -4,8 +4,8 @@ use bytes::Bytes;
 use openraft::{
     Entry,
     raft::{
-        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use watertable_core::model::id::Position;
@@ -72,31 +72,37 @@ impl Bounds {
     }
 }
 
-pub(super) fn append_result_to_wire(
-    result: AppendResult<TypeConfig>,
-    bounds: Bounds,
-) -> append_answer::Result {
-    match result {
+pub(super) fn append_result_to_wire(result: AppendResult<TypeConfig>, bounds: Bounds) -> peer::AppendAnswer {
+    let hint = match &result {
+        Err(AppendError::Conflict { hint: Some(hint), .. }) => {
+            Some(peer::ConflictHint { positions: hint.log_ids.iter().map(log_id_to_wire).collect() })
+        }
+        _ => None,
+    };
+    let result = match result {
         Ok(last) if last == bounds.last => append_answer::Result::Success(true),
         Ok(Some(last)) => append_answer::Result::Partial(log_id_to_wire(&last)),
         // No entry of the request is durable: the response is the same as if the follower lacked the previous entry.
         Ok(None) | Err(AppendError::Conflict { .. }) => append_answer::Result::Conflict(true),
         Err(AppendError::HigherVote(vote)) => append_answer::Result::HigherVote(vote_to_wire(&vote)),
-    }
+    };
+    peer::AppendAnswer { result: Some(result), hint, ..peer::AppendAnswer::default() }
 }
 
 pub(super) fn append_result_from_wire(
-    result: append_answer::Result,
+    answer: peer::AppendAnswer,
     bounds: Bounds,
-) -> AppendResult<TypeConfig> {
-    match result {
+) -> Option<AppendResult<TypeConfig>> {
+    Some(match answer.result? {
         append_answer::Result::Success(_) => Ok(bounds.last),
         append_answer::Result::Partial(last) => Ok(Some(log_id_from_wire(last))),
         append_answer::Result::Conflict(_) => {
-            bounds.previous.map_or(Ok(None), |log_id| Err(AppendError::Conflict { log_id, hint: None }))
+            let log_ids = answer.hint.map(|hint| hint.positions.into_iter().map(log_id_from_wire).collect());
+            let hint = log_ids.map(ConflictHint::new);
+            bounds.previous.map_or(Ok(None), |log_id| Err(AppendError::Conflict { log_id, hint }))
         }
         append_answer::Result::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote)))),
-    }
+    })
 }
 
 pub(super) fn vote_request_to_wire(request: VoteRequest<TypeConfig>, pre_vote: bool) -> peer::Vote {

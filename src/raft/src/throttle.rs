@@ -28,22 +28,33 @@ impl Throttle {
 
     /// Waits until the bytes admitted before are paid for.
     pub async fn admit(&self, bytes: usize) {
+        wait_until(self.charge(bytes)).await;
+    }
+
+    /// The first half of [`admit`](Self::admit), for a caller that does not know its bytes yet.
+    pub(super) async fn wait(&self) {
+        let free_at = *self.free_at.lock();
+        wait_until(free_at).await;
+    }
+
+    /// The second half. Returns when the bytes before these are paid for.
+    pub(super) fn charge(&self, bytes: usize) -> Instant {
         self.total_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        let now = Instant::now();
-        let turn = {
-            let mut free_at = self.free_at.lock();
-            let turn = now.max(*free_at);
-            *free_at = turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            turn
-        };
-        if turn > now + WAIT_MIN {
-            tokio::time::sleep_until(turn).await;
-        }
+        let mut free_at = self.free_at.lock();
+        let turn = Instant::now().max(*free_at);
+        *free_at = turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        turn
     }
 
     /// All bytes admitted so far.
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes.load(Ordering::Relaxed)
+    }
+}
+
+async fn wait_until(turn: Instant) {
+    if turn > Instant::now() + WAIT_MIN {
+        tokio::time::sleep_until(turn).await;
     }
 }
 

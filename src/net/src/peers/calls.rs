@@ -12,10 +12,14 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
-    sync::{Notify, mpsc, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     task::{AbortHandle, JoinSet, yield_now},
     time::Instant,
 };
@@ -28,6 +32,10 @@ const CALLS_MAX: usize = 4096;
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// A message is sent once its requests or responses have this many bytes.
 const MESSAGE_BYTES: usize = 256 * 1024;
+/// A larger response needs a turn to be queued. It waits for that in the task of its call, so it is dropped if the call is cancelled.
+const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
+/// The bytes of such responses that may be queued.
+const QUEUED_BYTES_MAX: usize = 4 * MESSAGE_BYTES;
 /// Most reads end without waiting, and in less time than a task of their own would take. So the calls of a message begin in the task
 /// that has read it. After this time, the remaining calls get tasks at once, which other threads can run.
 const INLINE_TIME_MAX: Duration = Duration::from_micros(200);
@@ -196,26 +204,59 @@ pub(super) fn execute(
     execute: impl Fn(CallRequest) -> Execution + Send + 'static,
 ) -> (impl Future<Output = ()> + Send + 'static, impl Stream<Item = CallResponses> + Send + 'static) {
     let (sender, finished) = mpsc::channel(CALLS_MAX);
-    let responses = stream::unfold(finished, |mut finished: mpsc::Receiver<CallResponse>| async move {
-        let first = finished.recv().await?;
+    let responses = stream::unfold(finished, |mut finished: mpsc::Receiver<Queued>| async move {
+        let (first, _) = finished.recv().await?;
         yield_now().await; // tasks that are ready to run may add their responses
         let (mut bytes, mut responses) = (first.result.len(), vec![first]);
         while bytes < MESSAGE_BYTES
-            && let Ok(response) = finished.try_recv()
+            && let Ok((response, _)) = finished.try_recv()
         {
             bytes += response.result.len();
             responses.push(response);
         }
         Some((CallResponses { responses }, finished))
     });
-    (execute_all(inbound, execute, sender), responses)
+    let queue = ResponseQueue { sender, room: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)) };
+    (execute_all(inbound, execute, queue), responses)
+}
+
+/// A response, with its room if it is large.
+type Queued = (CallResponse, Option<OwnedSemaphorePermit>);
+
+/// The responses that wait for the network.
+#[derive(Clone)]
+struct ResponseQueue {
+    sender: mpsc::Sender<Queued>,
+    /// In bytes.
+    room: Arc<Semaphore>,
+}
+
+impl ResponseQueue {
+    /// The room that a response needs, if it needs any.
+    fn room_for(response: &CallResponse) -> Option<u32> {
+        let bytes = response.result.len();
+        (bytes > SMALL_RESPONSE_BYTES).then_some(bytes.min(QUEUED_BYTES_MAX) as u32)
+    }
+
+    /// Errors: the response has to wait.
+    fn try_push(&self, response: CallResponse) -> Result<(), CallResponse> {
+        let room = Self::room_for(&response).map(|bytes| self.room.clone().try_acquire_many_owned(bytes));
+        let Ok(room) = room.transpose() else { return Err(response) };
+        self.sender.try_send((response, room)).map_err(|error| error.into_inner().0)
+    }
+
+    async fn push(&self, response: CallResponse) {
+        let room = Self::room_for(&response).map(|bytes| self.room.clone().acquire_many_owned(bytes));
+        let room = OptionFuture::from(room).await.transpose().expect("it is never closed");
+        let _ = self.sender.send((response, room)).await; // the stream may end
+    }
 }
 
 /// Starts and cancels calls until `inbound` ends. While `responses` is full, calls that have ended wait.
 async fn execute_all(
     mut inbound: impl Stream<Item = CallRequests> + Unpin,
     execute: impl Fn(CallRequest) -> Execution,
-    responses: mpsc::Sender<CallResponse>,
+    responses: ResponseQueue,
 ) {
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
     while let Some(message) = inbound.next().await {
@@ -229,16 +270,16 @@ async fn execute_all(
             let execution = AssertUnwindSafe(execute(call)).catch_unwind();
             let mut execution =
                 execution.map(move |ended| CallResponse { id, ..ended.ok().flatten().unwrap_or_default() });
-            if received.elapsed() < INLINE_TIME_MAX
-                && let Ok(place) = responses.try_reserve()
-                && let Some(response) = (&mut execution).now_or_never()
-            {
-                place.send(response);
-                continue;
-            }
+            let is_inline = received.elapsed() < INLINE_TIME_MAX;
+            let ended = if is_inline { (&mut execution).now_or_never() } else { None };
+            let response = match ended.map(|response| responses.try_push(response)) {
+                Some(Ok(())) => continue,
+                Some(Err(waiting)) => ready(waiting).left_future(),
+                None => execution.right_future(),
+            };
             let responses = responses.clone();
             let task = tasks.spawn(async move {
-                let _ = responses.send(execution.await).await; // the stream may end
+                responses.push(response.await).await;
                 id
             });
             running.insert(id, task);

@@ -115,3 +115,25 @@ async fn calls_and_messages_are_bounded() {
     let counts = calls.outbound().take(2).map(|message| message.calls.len());
     assert_eq!(counts.collect::<Vec<_>>().await, [MESSAGE_BYTES / REQUEST_BYTES_MAX; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_responses_do_not_pile_up_for_calls_that_are_cancelled() {
+    let calls = (1..=20).map(|id| CallRequest { id, ..request(vec![0; QUEUED_BYTES_MAX]) }).collect();
+    let messages = [
+        CallRequests { calls, cancelled: vec![] },
+        CallRequests {
+            calls: vec![CallRequest { id: 21, ..request("small") }],
+            cancelled: (1..=20).collect(),
+        },
+    ];
+    // All calls have ended before the second message arrives.
+    let inbound = stream::iter(messages)
+        .then(|message| tokio::time::sleep(Duration::from_secs(1)).map(|()| Ok(message)));
+    let serving =
+        serve_calls(Box::pin(inbound.chain(stream::pending())), |call| async { echo(call) }.boxed());
+    // The network takes nothing until then. Time is paused, so this ends when nothing else can run.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let sent = serving.take_until(tokio::time::sleep(Duration::from_secs(1)));
+    let sent = sent.flat_map(|message| stream::iter(message.unwrap().responses)).map(|response| response.id);
+    assert_eq!(sent.collect::<Vec<_>>().await, [1, 21]);
+}

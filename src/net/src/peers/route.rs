@@ -7,6 +7,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use watertable_wire::rpc::wire::peer::{Frame, Message, message::Body};
 
+use super::exchange::NOTIFICATION_ID;
 use crate::threads::after_ready_tasks;
 
 /// Maximum number of messages that may wait for one connection; more are refused.
@@ -72,8 +73,19 @@ impl Route {
 }
 
 impl Outbox {
-    /// Waits for messages, and returns them as one frame. Cancel safe.
+    /// Waits for messages, and returns them as one frame. Requests that nobody waits for any more are left out. Cancel safe.
     pub(super) async fn next_frame(&mut self) -> Frame {
+        loop {
+            self.take_messages().await;
+            let waiting = self.route.waiting.lock();
+            self.taken.retain(|message| message.id == NOTIFICATION_ID || waiting.contains_key(&message.id));
+            if !self.taken.is_empty() {
+                return Frame { messages: std::mem::take(&mut self.taken) };
+            }
+        }
+    }
+
+    async fn take_messages(&mut self) {
         if self.taken.is_empty() {
             let first = self.queued.recv().await;
             self.taken.push(first.expect("the route has a sender"));
@@ -87,7 +99,6 @@ impl Outbox {
             bytes += message.encoded_len();
             self.taken.push(message);
         }
-        Frame { messages: std::mem::take(&mut self.taken) }
     }
 
     /// Drops the queued messages, and fails all waiting requests.
@@ -103,5 +114,20 @@ impl Drop for Outbox {
         // First, so that no request begins to wait after the others have failed.
         self.queued.close();
         self.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_nobody_waits_for_is_not_sent() {
+        let (route, mut outbox) = Route::new();
+        let message = |id| Message { group: 1, id, body: None };
+        let _responses = [1, 2].map(|id| route.request(message(id)));
+        route.send(message(NOTIFICATION_ID));
+        route.forget(1);
+        assert_eq!(outbox.next_frame().await.messages, [message(2), message(NOTIFICATION_ID)]);
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, stream};
+use futures::{Stream, future::OptionFuture, stream};
 use tonic::Status;
 use watertable_core::{
     model::id::{GroupId, NodeId},
@@ -125,6 +125,9 @@ impl Node {
         if group != GroupId::CATALOG && is_damage_in_the_way(self, group).await {
             return Err(io::Error::other("the item store is damaged"));
         }
+        // The catalog is small, and a new node needs it first.
+        let turn = (group != GroupId::CATALOG).then(|| shared.peers.snapshot_turn(from));
+        let _turn = OptionFuture::from(turn).await.transpose().map_err(io::Error::other)?;
         let directory = shared.data.join(SPOOL_DIRECTORY);
         let Environment { files, encryption, random, .. } = &shared.environment;
         let number = random();
