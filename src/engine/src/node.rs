@@ -112,6 +112,7 @@ pub use watertable_raft::Role;
 pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
 pub(crate) use archive::partitions::{Fill, LogDue, lacks_first_base};
 pub(crate) use catalog_machine::CatalogMachine;
+pub use handle::ReplicaView;
 pub(crate) use replica::{
     deletion,
     handle::{Replica, SealRequest},

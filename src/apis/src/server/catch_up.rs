@@ -5,8 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use watertable_core::{catalog::Partition, model::id::GroupId};
-use watertable_engine::node::Node;
+use watertable_core::{
+    catalog::Partition,
+    model::id::{GroupId, NodeId},
+};
+use watertable_engine::node::{Node, ReplicaView};
 
 /// Under load, every follower has this many entries left to apply.
 const UNAPPLIED_MAX: u64 = 100;
@@ -46,17 +49,18 @@ impl CatchUp {
         };
         let belongs_here =
             |group| group == GroupId::CATALOG || catalog.partitions.get(&group).is_some_and(is_needed);
-        let (mut own, mut elsewhere) = (BTreeMap::new(), BTreeMap::new());
-        for (holder, inventory) in inventories {
+        let mut views = BTreeMap::<GroupId, Vec<_>>::new();
+        for (holder, inventory) in &inventories {
             for replica in inventory.replicas.iter().filter(|replica| belongs_here(replica.group)) {
-                let applied = replica.applied_index;
-                if holder == node.id() {
-                    own.insert(replica.group, Progress { logged: replica.last_index.max(applied), applied });
-                } else {
-                    let newest = elsewhere.entry(replica.group).or_default();
-                    *newest = applied.max(*newest);
-                }
+                views.entry(replica.group).or_default().push((*holder, replica));
             }
+        }
+        let mut own = BTreeMap::new();
+        let mut elsewhere = BTreeMap::new();
+        for (group, views) in views {
+            let others = views.iter().filter(|(holder, _)| *holder != node.id());
+            elsewhere.extend(others.map(|(_, view)| (group, view.applied_index)).max());
+            own.extend(progress_of(node.id(), &views).map(|progress| (group, progress)));
         }
         self.is_done = self.compare(&own, &elsewhere);
         self.is_done
@@ -74,9 +78,44 @@ impl CatchUp {
     }
 }
 
+/// How far a node's replica has come, by the views of all replicas of its group. An entry counts once its leader knows that the
+/// replica has it: only then can it be part of a majority.
+fn progress_of(node: NodeId, views: &[(NodeId, &ReplicaView)]) -> Option<Progress> {
+    let (_, own) = views.iter().find(|(holder, _)| *holder == node)?;
+    let newest_term = views.iter().map(|(_, view)| view.term).max()?;
+    let others = views.iter().filter(|(holder, view)| *holder != node && view.term == newest_term);
+    let confirmed = others.filter_map(|(_, view)| view.matched.get(&node).copied()).max();
+    let logged = own.last_index.max(own.applied_index).min(confirmed.unwrap_or(u64::MAX));
+    Some(Progress { logged, applied: own.applied_index })
+}
+
 #[cfg(test)]
 mod tests {
+    use watertable_engine::node::Role;
+
     use super::*;
+
+    #[test]
+    fn entries_count_once_the_leader_knows_of_them() {
+        let view = |term, matched: &[(NodeId, u64)]| ReplicaView {
+            group: GroupId(7),
+            table: None,
+            role: if matched.is_empty() { Role::Follower } else { Role::Leader },
+            term,
+            last_index: 50,
+            applied_index: 50,
+            floor_index: 0,
+            trim_index: 0,
+            leader: None,
+            is_owner: true,
+            matched: matched.iter().copied().collect(),
+        };
+        let me = NodeId(3);
+        let logged = |other| progress_of(me, &[(NodeId(1), &other), (me, &view(2, &[]))]).unwrap().logged;
+        assert_eq!(logged(view(2, &[(me, 20)])), 20);
+        assert_eq!(logged(view(2, &[(me, 50)])), 50);
+        assert_eq!(logged(view(1, &[(me, 20)])), 50, "that leader is deposed");
+    }
 
     #[test]
     fn a_replica_has_caught_up_with_all_that_it_missed_and_most_of_what_came_since() {

@@ -145,6 +145,7 @@ impl Node {
             trim_index: member.published.as_ref().and_then(|published| published.trimmed).unwrap_or(0),
             leader: member.status.leader,
             is_owner: member.published.as_ref().is_some_and(|published| !published.is_hollow),
+            matched: member.status.matched.iter().map(|(node, index)| (*node, index.unwrap_or(0))).collect(),
         };
         self.inspect_as(view)
     }

@@ -164,6 +164,9 @@ pub struct ReplicaView {
     /// Whether the items in its range are its own, not its children's. Since version 0.4.
     #[serde(default)]
     pub is_owner: bool,
+    /// For a leader: the last index that each other member has confirmed to it. Since version 0.6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub matched: BTreeMap<NodeId, u64>,
 }
 
 /// A node, as the status shows it.

@@ -155,6 +155,7 @@ mod tests {
             trim_index: 0,
             leader: None,
             is_owner: true,
+            matched: Default::default(),
         };
         Inventory {
             version: String::new(),
