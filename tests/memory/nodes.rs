@@ -40,6 +40,8 @@ async fn start(join: Vec<String>) -> Node {
         erase_within: Default::default(),
         scrub: Default::default(),
         trigger_memory: 128 << 20,
+        request_memory: 256 << 20,
+        response_memory: 128 << 20,
         move_rate: 64 << 20,
         function_endpoint: None,
         cluster_secret: Some(Secret::of([1, 2, 3, 4])),

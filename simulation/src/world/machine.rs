@@ -245,6 +245,8 @@ impl Machine {
             function_deny: Default::default(),
             master_keys: keys(plan),
             cors: Vec::new(),
+            request_memory: 256 << 20,
+            response_memory: if plan.seed.is_multiple_of(3) { 128 << 10 } else { 128 << 20 },
             tail_bytes: 1 << 20,
             segment_bytes: Some(plan.segment_bytes),
             timing: timing(plan),

@@ -17,6 +17,7 @@ mod indexes;
 mod items;
 mod json;
 mod keys;
+mod page_turns;
 mod search;
 mod services;
 mod statements;

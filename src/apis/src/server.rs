@@ -3,6 +3,7 @@
 //!
 //! - Connections and requests are limited in number, size and time (`connections`, `deadline`). Other nodes go first
 //!   (`turns`).
+//! - Responses that clients have not taken share one budget of memory (`responses`).
 //! - Every request is authenticated before it is routed (`access`). `OPEN` lists what needs no key.
 //! - `/` serves the DynamoDB protocol and the JSON calls (`endpoint`).
 //! - `/ready`, `/health` and `/metrics` (`probes`) and the console are HTTP on that port. gRPC's health service says
@@ -19,6 +20,7 @@ mod grpc_health;
 mod invocation;
 mod probes;
 mod refused;
+mod responses;
 mod services;
 mod turns;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use watertable_net::tls::Invitation;
 use watertable_objects::Location;
-use watertable_runtime::KeySource;
+use watertable_runtime::{KeySource, MemoryBudget};
 use watertable_sdk::CredentialSource;
 use watertable_wire::rpc::Secret;
 
@@ -29,10 +29,12 @@ pub struct Config {
     pub zone: String,
     /// The storage engine for items: fjall, redb, sled or memory. If absent: fjall, or redb if they are encrypted.
     pub engine: Option<String>,
-    /// Memory for cached items, MiB; absent: what suits the machine.
+    /// The memory that the node stays within, MiB; absent: that of its container or machine.
+    pub memory_limit_mib: Option<NonZero<u32>>,
+    /// Memory for cached items, MiB; absent: what suits that limit.
     pub cache_mib: Option<u64>,
-    /// Memory for recent log entries, which followers and stream readers read, MiB.
-    pub tail_mib: usize,
+    /// Memory for recent log entries, which followers and stream readers read, MiB; absent: what suits that limit.
+    pub tail_mib: Option<u32>,
     /// Threads for requests. With 2 or more, Raft gets as many again, up to 8. If absent: one less than there are cores, but at least one.
     pub threads: Option<NonZero<usize>>,
     /// Partitions of a new table if its creator gives no number.
@@ -47,8 +49,8 @@ pub struct Config {
     pub scrub_every: String,
     /// How fast such a scrub reads, MiB a second.
     pub scrub_rate_mib: NonZero<u32>,
-    /// The most memory for the records that all triggers of the node deliver, MiB.
-    pub trigger_memory_mib: u32,
+    /// The most memory for the records that all triggers of the node deliver, MiB; absent: what suits the node's limit.
+    pub trigger_memory_mib: Option<u32>,
     /// How long a node may be down before its replicas are rebuilt on others: a duration, or `never`.
     pub replace_after: String,
     /// The most that this node copies for moves of replicas, MiB a second.
@@ -117,8 +119,9 @@ impl Default for Config {
             join: Vec::new(),
             zone: String::new(),
             engine: None,
+            memory_limit_mib: None,
             cache_mib: None,
-            tail_mib: 128,
+            tail_mib: None,
             threads: None,
             partitions: 1,
             split_size_mib: const { NonZero::new(2048).expect("it is not 0") },
@@ -126,7 +129,7 @@ impl Default for Config {
             erase_within: "4h".to_owned(),
             scrub_every: "7d".to_owned(),
             scrub_rate_mib: const { NonZero::new(4).expect("it is not 0") },
-            trigger_memory_mib: 128,
+            trigger_memory_mib: None,
             replace_after: "30m".to_owned(),
             move_rate_mib: const { NonZero::new(64).expect("it is not 0") },
             archive: None,
@@ -180,9 +183,18 @@ pub enum Error {
 }
 
 impl Config {
-    /// Memory for cached items.
-    pub fn cache_bytes(&self) -> u64 {
-        self.cache_mib.map_or_else(watertable_runtime::default_cache_bytes, |mib| mib << 20)
+    /// The node's memory.
+    pub fn memory_budget(&self) -> MemoryBudget {
+        let machine = MemoryBudget::of_machine();
+        let bytes = |mib: u32| u64::from(mib) << 20;
+        MemoryBudget {
+            limit: self.memory_limit_mib.map_or(machine.limit, |mib| bytes(mib.get())),
+            is_encrypted: self.encryption_key.is_some(),
+            cache: self.cache_mib.map(|mib| mib << 20),
+            tail: self.tail_mib.map(bytes),
+            triggers: self.trigger_memory_mib.map(bytes),
+            ..machine
+        }
     }
 
     /// Reads a configuration file.

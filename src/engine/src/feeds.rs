@@ -144,6 +144,12 @@ impl Feeds {
             "Memory that is reserved for records on their way to functions.",
             &unlabelled(self.state.trigger_memory.reserved_bytes()),
         );
+        gauge(
+            &mut out,
+            "response_memory_bytes",
+            "Memory of responses that clients have not taken, and of pages for readers of streams.",
+            &unlabelled(self.node.response_memory().used()),
+        );
         duration_gauge(
             &mut out,
             "consumer_lag",

@@ -66,6 +66,7 @@ mod protection;
 mod reconcile;
 mod repair;
 mod replica;
+mod response_memory;
 mod routing;
 mod scrub;
 mod shards;
@@ -109,7 +110,7 @@ pub use watertable_archive::Keys as ArchiveKeys;
 pub use watertable_raft::Role;
 
 // For `feeds`, which reads logs, `controller`, `recovery` and `server`.
-pub use admission::{AdmissionControl, REQUEST_MEMORY_MAX};
+pub use admission::AdmissionControl;
 pub(crate) use archive::partitions::{Fill, LogDue, lacks_first_base};
 pub(crate) use catalog_machine::CatalogMachine;
 pub use handle::ReplicaView;
@@ -118,6 +119,7 @@ pub(crate) use replica::{
     handle::{Replica, SealRequest},
     reporter::leader_report,
 };
+pub use response_memory::{Charge, ResponseMemory, SMALL_PAGE_BYTES};
 pub(crate) use routing::request::{
     ChangePage, CopyPage, CopyRequest, FenceTransactions, LoggedChange, RecordsRequest, decode, encode,
 };

@@ -170,19 +170,6 @@ async fn run_with<T: Send + 'static>(
     result.await.map_err(|_| io::Error::other("the work panicked"))
 }
 
-/// The cache of items that suits this machine, or the limits of this container or service.
-pub fn default_cache_bytes() -> u64 {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    cache_bytes_for(platform::memory_bytes(), cores as u64)
-}
-
-/// Most of the memory is left to the system, which caches the same files. fjall divides its cache by the cores, and keeps no
-/// block that is too large for a part.
-fn cache_bytes_for(memory_bytes: u64, cores: u64) -> u64 {
-    let share = if memory_bytes == u64::MAX { 0 } else { memory_bytes / 32 };
-    share.max(128 << 20).max(cores * (16 << 20)).min(memory_bytes / 4)
-}
-
 /// Maximum number of accepted connections, however many files may be open: each takes memory, too. Below this,
 /// connections may take half of the files; the rest is for the log, the stores and calls to other nodes.
 const CONNECTIONS_MAX: usize = 10_000;
@@ -221,18 +208,4 @@ async fn listen(address: String) -> io::Result<Listening> {
         Some((accepted, listener))
     });
     Ok(Listening { address, connections: connections.boxed() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_cache_follows_the_memory_and_the_cores() {
-        let machines = [(256 << 20, 64), (2 << 30, 2), (64 << 30, 2), (8 << 30, 64), (u64::MAX, 2)];
-        assert_eq!(
-            machines.map(|(memory, cores)| cache_bytes_for(memory, cores) >> 20),
-            [64, 128, 2048, 1024, 128]
-        );
-    }
 }

@@ -1,6 +1,6 @@
 //! Streams and their records.
 
-use tokio_stream::wrappers::ReceiverStream;
+use futures::stream::BoxStream;
 use tonic::Request;
 use watertable_core::{
     catalog::StreamStatus,
@@ -117,7 +117,7 @@ async fn changes(
 
 #[tonic::async_trait]
 impl streams_server::Streams for Services {
-    type SubscribeStream = ReceiverStream<subscribe::Pushed>;
+    type SubscribeStream = BoxStream<'static, subscribe::Pushed>;
     type PlanUndoStream = search::Reports;
     type UndoStream = search::Reports;
 
@@ -194,8 +194,6 @@ impl streams_server::Streams for Services {
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Reply<Self::SubscribeStream> {
-        reply(
-            subscribe::subscribe(&caller_of(&request)?, request.into_inner()).await.map(ReceiverStream::new),
-        )
+        reply(subscribe::subscribe(&caller_of(&request)?, request.into_inner()).await)
     }
 }

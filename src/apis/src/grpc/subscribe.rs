@@ -6,32 +6,42 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::{
     sync::{Mutex, mpsc, oneshot, watch},
     time::Instant,
 };
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use watertable_core::{
     catalog::{Positions, ShardPosition},
-    stream::{Cursor, Mark, SequenceNumber, ShardId, Start, StreamArn},
+    stream::{Cursor, Mark, Record, SequenceNumber, ShardId, Start, StreamArn},
 };
 use watertable_engine::{
     feeds::LogReader,
     guard::Guarded,
-    node::{CUT_OFF_CHECK_INTERVAL, Error, NextShard, PositionMarks, ReadTimeline, SubscriptionStart},
+    node::{
+        CUT_OFF_CHECK_INTERVAL, Error, NextShard, PositionMarks, ReadTimeline, SMALL_PAGE_BYTES,
+        SubscriptionStart,
+    },
     operations::{streams, subscriptions},
 };
 use watertable_wire::rpc::wire::v1;
 
-use super::{error::ending_status, streams::record_out};
+use super::{
+    error::ending_status,
+    page_turns::{PageTurns, Turn},
+    streams::record_out,
+};
 
-/// Most pages queued for a subscriber, over all its shards. If it does not read, reading of the shards stops.
+/// Most responses queued for a subscriber, over all its shards. If it does not read, reading of the shards stops.
 const PAGES_MAX: usize = 4;
 /// Most records in a page. Larger pages are no faster, and hold up the node's other tasks for longer.
 const PAGE_RECORDS_MAX: usize = 250;
 
 pub(super) type Pushed = Result<v1::SubscribeResponse, Status>;
+/// A response, with its turn if it is large.
+type Queued = (Pushed, Option<Turn>);
 
 fn start_in(request: &v1::SubscribeRequest) -> Result<Start, Error> {
     match (request.start(), request.timestamp_ms) {
@@ -54,7 +64,7 @@ fn position_out((shard, number): (ShardId, SequenceNumber)) -> v1::ShardPosition
 pub(super) async fn subscribe(
     caller: &Guarded,
     request: v1::SubscribeRequest,
-) -> Result<mpsc::Receiver<Pushed>, Error> {
+) -> Result<BoxStream<'static, Pushed>, Error> {
     let arn = match (request.stream_arn.as_str(), request.table_name.as_str()) {
         (arn, "") => streams::authorize(caller, arn)?,
         ("", name) => streams::latest(caller, name).await?,
@@ -85,22 +95,24 @@ pub(super) async fn subscribe(
         timeline,
         opening: Mutex::new(opening),
         pages,
+        turns: PageTurns::new(subscriptions::memory(caller)),
         sent,
     });
     for root in roots {
         subscription.follow(root, None);
     }
-    Ok(receiver)
+    Ok(ReceiverStream::new(receiver).map(|(pushed, _turn)| pushed).boxed())
 }
 
 /// Pushes resolved times, until the tasks of all shards have ended.
 async fn push_times(
     mut times: subscriptions::ResolvedTimes,
     mut sent: watch::Receiver<subscriptions::Sent>,
-    pages: mpsc::Sender<Pushed>,
+    pages: mpsc::Sender<Queued>,
 ) {
     while let resolved_ms @ Some(_) = times.next(&mut sent).await {
-        let _ = pages.send(Ok(v1::SubscribeResponse { resolved_ms, ..Default::default() })).await; // the subscriber may be gone
+        let response = v1::SubscribeResponse { resolved_ms, ..Default::default() };
+        let _ = pages.send((Ok(response), None)).await; // the subscriber may be gone
     }
 }
 
@@ -114,7 +126,8 @@ struct Subscription {
     timeline: ReadTimeline,
     /// What only the first response says. Locked until that is queued.
     opening: Mutex<v1::SubscribeResponse>,
-    pages: mpsc::Sender<Pushed>,
+    pages: mpsc::Sender<Queued>,
+    turns: PageTurns,
     /// Present if the subscriber wants resolved times.
     sent: Option<watch::Sender<subscriptions::Sent>>,
 }
@@ -142,6 +155,10 @@ struct ShardTask {
     succession: Option<Succession>,
     /// While the shard is unavailable: when to check whether to go on waiting for it.
     check_at: Option<Instant>,
+    /// Whether its next page is likely to be large.
+    is_behind: bool,
+    /// That of the page which it has read and not sent.
+    turn: Option<Turn>,
 }
 
 impl Subscription {
@@ -157,11 +174,13 @@ impl Subscription {
             start,
             succession,
             check_at: None,
+            is_behind: true,
+            turn: None,
         };
         let task: BoxFuture<'static, ()> = Box::pin(async move {
             // The handshake is kept until an error is sent: the parent's end must not overtake that.
             if let Err(error) = task.push().await {
-                let _ = task.subscription.pages.send(Err(ending_status(&error))).await; // the subscriber may be gone
+                let _ = task.subscription.pages.send((Err(ending_status(&error)), None)).await; // the subscriber may be gone
             }
         });
         self.caller.spawn("subscription", task);
@@ -172,7 +191,7 @@ impl ShardTask {
     /// Pushes the records of the shard, and has its children followed. Returns early if the subscriber is gone.
     async fn push(&mut self) -> Result<(), Error> {
         let subscription = self.subscription.clone();
-        let Subscription { caller, arn, positions, marks, timeline, pages, sent, .. } = &*subscription;
+        let Subscription { caller, arn, positions, marks, pages, sent, .. } = &*subscription;
         let mut reader = LogReader::new(ShardPosition::At(self.cursor));
         reader.note(self.mark);
         if sent.is_some() {
@@ -180,7 +199,7 @@ impl ShardTask {
         }
         let last = loop {
             let read = tokio::select! {
-                read = subscriptions::poll(caller, arn, self.id, *timeline, &mut reader, PAGE_RECORDS_MAX) => read,
+                read = self.read(&mut reader) => read,
                 () = pages.closed() => return Ok(()),
             };
             let records = match read {
@@ -242,6 +261,30 @@ impl ShardTask {
         Ok(())
     }
 
+    /// Reads the next page, and takes a turn for it if it is large.
+    async fn read(&mut self, reader: &mut LogReader) -> Result<Option<Vec<Record>>, Error> {
+        let Subscription { caller, arn, timeline, turns, .. } = &*self.subscription;
+        loop {
+            let before = reader.position().clone();
+            let read = subscriptions::poll(caller, arn, self.id, *timeline, reader, PAGE_RECORDS_MAX);
+            let (page, turn) = if self.is_behind { turns.read(read).await } else { (read.await, None) };
+            let page = page?;
+            let bytes: usize = page.iter().flatten().map(|record| record.size_bytes).sum();
+            self.is_behind = bytes >= SMALL_PAGE_BYTES;
+            if !self.is_behind {
+                return Ok(page);
+            }
+            let turn = turn.or_else(|| turns.try_take()).filter(|_| turns.has_room());
+            self.turn = turn.map(|turn| turn.holding(bytes));
+            if self.turn.is_some() {
+                return Ok(page);
+            }
+            drop(page);
+            reader.seek(before);
+            turns.until_room().await;
+        }
+    }
+
     /// Errors: the subscription must end, so that the client tries another node. Never at once: the other shards may have records
     /// here, and there may be no other node.
     fn on_unavailable(&mut self) -> Result<(), Error> {
@@ -262,7 +305,7 @@ impl ShardTask {
         response.starts = std::mem::take(&mut opening.starts);
         let start = self.start.take().filter(|_| response.records.is_empty());
         response.starts.extend(start.map(|number| position_out((self.id, number))));
-        let _ = self.subscription.pages.send(Ok(response)).await; // the next read notices if the subscriber is gone
+        let _ = self.subscription.pages.send((Ok(response), self.turn.take())).await; // the next read notices if the subscriber is gone
         drop(opening);
         if let Some(Succession { announced, parent_ended }) = self.succession.take() {
             drop(announced);

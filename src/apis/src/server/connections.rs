@@ -38,6 +38,7 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts},
 };
 use futures::{FutureExt, StreamExt, stream::BoxStream};
+use http_body_util::Either;
 use hyper::{
     body::{Frame, Incoming, SizeHint},
     service::service_fn,
@@ -69,6 +70,7 @@ use super::{
     endpoint::Endpoint,
     probes::Probes,
     refused::{BatchAttempt, RefusedBatches, is_refusal},
+    responses::{self, Responses},
     turns::{self, Turns},
 };
 use crate::{aws::response::respond, grpc::status};
@@ -111,12 +113,14 @@ pub(super) struct Port {
     cluster: ClusterId,
     turns: Arc<Turns>,
     refused: RefusedBatches,
+    responses: Arc<Responses>,
     probes: Arc<Probes>,
 }
 
 impl Port {
     pub(crate) fn new(endpoint: Endpoint, router: Router, probes: Arc<Probes>) -> Arc<Self> {
         let cluster = ClusterId::new(endpoint.guard.node().cluster_id());
+        let responses = Responses::new(endpoint.guard.node().response_memory().clone());
         let router = router.with_state(()); // once for all requests
         Arc::new(Self {
             endpoint,
@@ -124,6 +128,7 @@ impl Port {
             router,
             turns: Turns::new(),
             refused: RefusedBatches::default(),
+            responses,
             probes,
         })
     }
@@ -134,6 +139,7 @@ pub(super) async fn run(mut connections: BoxStream<'static, io::Result<Io>>, por
     let node = port.endpoint.guard.node();
     let max = node.environment().connections_max;
     node.spawn("turns", port.turns.clone().give());
+    node.spawn("responses", port.responses.clone().cut_off_stalled());
     let guests = Arc::new(Guests { max, open: Mutex::default() });
     node.spawn("readiness", watch_readiness(port.probes.clone(), guests.clone()));
     let mut is_refused = false;
@@ -387,7 +393,11 @@ async fn handle(
     if is_http_1 && guest.is_sent_away.load(Ordering::Relaxed) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response.map(|body| ResponseBody { body, _busy: busy }))
+    Ok(response.map(|body| {
+        // What goes to another node has a flow control of its own, and must not be cut off.
+        let body = if is_node { Either::Left(body) } else { Either::Right(port.responses.body(body)) };
+        ResponseBody { body, _busy: busy }
+    }))
 }
 
 /// Passes a request through the guard to its handler.
@@ -710,18 +720,18 @@ impl<B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> HttpBody fo
 
 /// The body of a response. The request ends when it is dropped.
 struct ResponseBody {
-    body: Body,
+    body: Either<Body, responses::ResponseBody>,
     _busy: Arc<Busy>,
 }
 
 impl HttpBody for ResponseBody {
     type Data = Bytes;
-    type Error = axum::Error;
+    type Error = axum::BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::BoxError>>> {
         Pin::new(&mut self.body).poll_frame(cx)
     }
 

@@ -1,6 +1,6 @@
 //! Which connections are closed when there are too many.
 
-use watertable_engine::node::{AdmissionControl, REQUEST_MEMORY_MAX};
+use watertable_engine::node::AdmissionControl;
 
 use super::*;
 
@@ -80,8 +80,8 @@ async fn whoever_asks_for_nothing_in_time_is_overdue() {
 
 #[tokio::test]
 async fn the_bytes_of_a_body_are_taken_from_the_budget_as_they_come() {
-    let bodies = AdmissionControl::default();
-    let _others = bodies.reserve(REQUEST_MEMORY_MAX - 100).expect("it fits");
+    let bodies = AdmissionControl::with_memory(1000);
+    let _others = bodies.reserve(900).expect("it fits");
     let read = async |bytes: usize| {
         let share = bodies.reserve(0).expect("a head fits");
         let body =

@@ -12,6 +12,7 @@ pub(super) mod owned;
 pub(super) mod position;
 mod replacement;
 pub(super) mod resolved;
+mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

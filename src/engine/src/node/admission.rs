@@ -31,20 +31,15 @@ use watertable_core::{
 use watertable_storage::Items;
 
 use super::{
-    Error, Metrics, Node,
+    Error, Metrics, Node, ResponseMemory, SMALL_PAGE_BYTES,
     in_flight::{Access, InFlightLimit, Lane, Permit},
     pages::{PageQueue, Turn},
     routing::{attempts::caller_deadline, items::parse_key},
 };
 
-/// Maximum bytes of clients' requests in memory at once, both as received and unpacked.
-pub const REQUEST_MEMORY_MAX: usize = 256 * 1024 * 1024;
-/// Beyond this, only heads and small bodies get memory. A request's table is not known before its body is read, so this is
-/// what keeps a client with large items from shutting out all others.
-const LARGE_BODIES_MAX: usize = REQUEST_MEMORY_MAX / 8 * 7;
 /// Each undo takes up to about 100 MB.
 const UNDOS_MAX: usize = 4;
-/// A body of up to this size may use the last eighth of the memory budget (`LARGE_BODIES_MAX`).
+/// A body of up to this size may use the last eighth of the memory budget (`Budget::large_bodies_max`).
 const SMALL_BODY_BYTES: usize = 8 * 1024;
 
 /// Reads and writes of items in flight on a node: enough to fill two entries of the log.
@@ -55,12 +50,15 @@ const QUEUE_AGE_MAX: Duration = Duration::from_secs(1);
 const SERVICE_TIME: Duration = Duration::from_millis(500);
 /// Reads of items that may wait for the disk at once, and as many prefetches. Each takes a thread.
 const COLD_READS_MAX: usize = 32;
+/// How long a read waits for memory for its response: longer than a client may leave a response untaken.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(4);
 /// How long a write waits for its item. After that it is queued, where overload and a disk that hangs are noticed.
 const PREFETCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The limits that all requests to a node share.
 pub struct AdmissionControl {
     memory: Arc<Budget>,
+    responses: ResponseMemory,
     /// Permits to process a large body.
     large_bodies: Semaphore,
     /// Permits to compress a large response.
@@ -73,19 +71,19 @@ pub struct AdmissionControl {
     in_flight: InFlightLimit,
 }
 
-impl Default for AdmissionControl {
-    fn default() -> Self {
-        Self::new(Arc::default())
-    }
-}
-
 impl AdmissionControl {
-    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+    /// One with so many bytes for requests, and as many for responses.
+    pub fn with_memory(bytes: usize) -> Self {
+        Self::new(bytes, bytes, Arc::default())
+    }
+
+    pub(super) fn new(request_memory: usize, response_memory: usize, metrics: Arc<Metrics>) -> Self {
         // Raft keeps at least half of the processors.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
         let at_once = (threads / 2).max(1);
         Self {
-            memory: Arc::new(Budget { bytes: AtomicUsize::new(0), metrics }),
+            memory: Arc::new(Budget { limit: request_memory, bytes: AtomicUsize::new(0), metrics }),
+            responses: ResponseMemory::new(response_memory),
             large_bodies: Semaphore::new(at_once),
             undos: Semaphore::new(UNDOS_MAX).into(),
             compressions: Semaphore::new(at_once).into(),
@@ -99,7 +97,7 @@ impl AdmissionControl {
 
     /// Reserves memory for a new request whose head takes `head` bytes.
     pub fn reserve(&self, head: usize) -> Result<Reservation, Error> {
-        self.memory.reserve(head, REQUEST_MEMORY_MAX)?;
+        self.memory.reserve(head, self.memory.limit)?;
         Ok(Reservation {
             usage: Arc::new(Usage { total: self.memory.clone(), head, body: Mutex::new(Some(0)) }),
         })
@@ -108,11 +106,19 @@ impl AdmissionControl {
 
 /// The memory that all requests have reserved.
 struct Budget {
+    /// Maximum bytes of clients' requests in memory at once, both as received and unpacked.
+    limit: usize,
     bytes: AtomicUsize,
     metrics: Arc<Metrics>,
 }
 
 impl Budget {
+    /// Beyond this, only heads and small bodies get memory. A request's table is not known before its body is read, so this is
+    /// what keeps a client with large items from shutting out all others.
+    fn large_bodies_max(&self) -> usize {
+        self.limit / 8 * 7
+    }
+
     fn reserve(&self, bytes: usize, limit: usize) -> Result<(), Error> {
         if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
             self.release(bytes);
@@ -145,8 +151,9 @@ impl Reservation {
     pub fn grow(&self, bytes: usize) -> Result<(), Error> {
         let mut body = self.usage.body.lock();
         let Some(body) = body.as_mut() else { return Ok(()) };
-        let limit = if *body + bytes > SMALL_BODY_BYTES { LARGE_BODIES_MAX } else { REQUEST_MEMORY_MAX };
-        self.usage.total.reserve(bytes, limit)?;
+        let total = &self.usage.total;
+        let limit = if *body + bytes > SMALL_BODY_BYTES { total.large_bodies_max() } else { total.limit };
+        total.reserve(bytes, limit)?;
         *body += bytes;
         Ok(())
     }
@@ -184,6 +191,9 @@ fn bytes_of(write: &mut Write) -> usize {
 impl Node {
     /// Waits until a client's read of a stored key may begin. Errors: `Overloaded` if that takes too long.
     pub(super) async fn admit_read(&self, key: &[u8]) -> Result<Permit<'_>, Error> {
+        if self.response_memory().is_overdrawn() {
+            self.admit_large_response().await?;
+        }
         self.admit(key, Access::Read, 0).await
     }
 
@@ -201,10 +211,50 @@ impl Node {
 
     /// Waits for the turn of a batch that reads more than a page. Errors: `Overloaded` if that does not come.
     pub(crate) async fn admit_large_batch(&self, table: TableId) -> Result<Turn, Error> {
-        self.shared.admission.large_batches.turn(table).await.inspect_err(|_| self.record_throttled())
+        let turn = self.shared.admission.large_batches.turn(table).await;
+        let turn = turn.inspect_err(|_| self.record_throttled())?;
+        self.admit_large_response().await?;
+        Ok(turn)
     }
 
-    /// The right to compress a large response, if that can begin at once. Responses do not wait for it: no budget counts them.
+    /// Waits until there is memory for a response that may be large. Errors: `Overloaded` if that takes too long.
+    async fn admit_large_response(&self) -> Result<(), Error> {
+        self.wait_for_response_memory(Instant::now() + RESPONSE_WAIT_MAX).await
+    }
+
+    async fn wait_for_response_memory(&self, deadline: Instant) -> Result<(), Error> {
+        let room = Box::pin(tokio::time::timeout_at(deadline, self.response_memory().until_room()));
+        room.await.map_err(|_| self.shared.metrics.throttle())
+    }
+
+    /// Reads a page for a client. If it is large and there is no memory for it, it is read again once there is. So small pages never
+    /// wait. Errors: also `Overloaded` if that takes too long.
+    pub(crate) async fn read_for_response<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        read: impl Fn() -> F,
+        bytes_of: impl Fn(&T) -> usize,
+    ) -> Result<T, Error> {
+        let mut deadline = None;
+        loop {
+            let page = read().await?;
+            if !self.response_memory().is_exhausted() || bytes_of(&page) < SMALL_PAGE_BYTES {
+                return Ok(page);
+            }
+            drop(page);
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESPONSE_WAIT_MAX);
+            if Instant::now() >= deadline {
+                return Err(self.shared.metrics.throttle());
+            }
+            self.wait_for_response_memory(deadline).await?;
+        }
+    }
+
+    /// The memory for what is on its way to clients.
+    pub fn response_memory(&self) -> &ResponseMemory {
+        &self.shared.admission.responses
+    }
+
+    /// The right to compress a large response, if that can begin at once. Responses do not wait for it: no budget counts them yet.
     pub fn try_admit_compression(&self) -> Option<OwnedSemaphorePermit> {
         let permit = self.shared.admission.compressions.clone().try_acquire_owned().ok();
         permit.inspect(|_| self.shared.metrics.record_heavy_work())
@@ -331,9 +381,12 @@ impl Node {
 mod tests {
     use super::*;
 
+    const REQUEST_MEMORY_MAX: usize = 8 << 20;
+    const LARGE_BODIES_MAX: usize = 7 << 20;
+
     #[test]
     fn all_requests_share_one_budget() {
-        let admission = AdmissionControl::default();
+        let admission = AdmissionControl::with_memory(REQUEST_MEMORY_MAX);
         let share = |head| admission.reserve(head).expect("it fits");
         let (first, second) = (share(0), share(100));
         assert_eq!(first.grow(LARGE_BODIES_MAX), Err(Error::Overloaded), "another request's head counts too");
@@ -353,7 +406,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_bodies_leave_room_for_small_ones_and_their_refusal_is_reported() {
-        let admission = AdmissionControl::default();
+        let admission = AdmissionControl::with_memory(REQUEST_MEMORY_MAX);
         let large = admission.reserve(0).expect("it fits");
         assert!(!admission.memory.metrics.is_throttling());
         while large.grow(1024).is_ok() {}

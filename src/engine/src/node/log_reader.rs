@@ -102,7 +102,8 @@ impl LogReader {
         self.mark = self.mark.max(mark);
     }
 
-    pub(crate) fn seek(&mut self, position: ShardPosition) {
+    /// Continues at a position that it has had.
+    pub fn seek(&mut self, position: ShardPosition) {
         self.position = position;
     }
 

@@ -86,6 +86,10 @@ pub struct Settings {
     pub erase_within: EraseWithin,
     /// The most memory for the records that all its triggers deliver, bytes.
     pub trigger_memory: usize,
+    /// The same for the requests of clients.
+    pub request_memory: usize,
+    /// The same for responses, and the pages for readers of streams.
+    pub response_memory: usize,
     /// The most that it copies for moves, bytes a second.
     pub move_rate: u64,
     /// How it looks for damage.
@@ -246,7 +250,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         objections_until: tokio::time::Instant::now() + settings.objection_time,
         is_misplaced: Default::default(),
         cors: settings.cors.clone(),
-        admission: AdmissionControl::new(metrics.clone()),
+        admission: AdmissionControl::new(settings.request_memory, settings.response_memory, metrics.clone()),
         archive: ArchiveAccess::new(settings.archive.clone(), &environment),
         http: HttpClient::new(settings.function_deny.clone().around(environment.connector.clone())),
         address,

@@ -108,7 +108,9 @@ async fn read_page(caller: &Guarded, source: &Source<'_>, read: ItemPageRequest)
     if let Some(index) = source.global() {
         caller.node().wait_for_index(index).await;
     }
-    caller.node().read(read).await.map_err(|error| source.explain(error, &caller.node().catalog()))
+    let bytes_of = |page: &Page| page.items.iter().map(|item| item.len()).sum();
+    let page = caller.node().read_for_response(|| caller.node().read(read.clone()), bytes_of).await;
+    page.map_err(|error| source.explain(error, &caller.node().catalog()))
 }
 
 /// Reads a page of a table, or of one of its segments.

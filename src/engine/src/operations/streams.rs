@@ -302,7 +302,9 @@ pub async fn records(
     let shard = ShardKey { stream_ms: token.stream.stream_ms, group: token.shard.group };
     timeline.ensure_kept(&caller.node().catalog(), token.timeline, shard, &position)?;
     let request = PageRequest { mark: token.mark, ..PageRequest::at_once(cursor, limit) };
-    let page = match caller.node().records(&token.stream, ShardRef::Listed(token.shard), request).await {
+    let read = || caller.node().records(&token.stream, ShardRef::Listed(token.shard), request);
+    let bytes_of = |page: &RecordsPage| page.records.iter().map(|record| record.size_bytes).sum();
+    let page = match caller.node().read_for_response(read, bytes_of).await {
         Err(missing @ Error::NotFound(_)) => {
             let table = caller.node().table_of_stream(&token.stream)?;
             Box::pin(caller.node().ensure_kept(table, shard, token.mark)).await?;

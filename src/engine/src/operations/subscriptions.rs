@@ -13,7 +13,7 @@ use super::streams::sequence_number;
 use crate::{
     feeds::{LogReader, Resolver, StreamShard, check_interval},
     guard::Guarded,
-    node::{Error, NextShard, PositionMarks, ReadTimeline, ShardRef, SubscriptionStart},
+    node::{Error, NextShard, PositionMarks, ReadTimeline, ResponseMemory, ShardRef, SubscriptionStart},
 };
 
 /// How often to check whether a stream has been turned on, or a shard has children.
@@ -36,6 +36,11 @@ pub async fn begin(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The memory against which a subscription's pages count.
+pub fn memory(caller: &Guarded) -> ResponseMemory {
+    caller.node().response_memory().clone()
 }
 
 /// Reads the next records of a shard; see `LogReader::next`.

@@ -153,7 +153,7 @@ async fn start_node(data: &Path, listen: &str, join: Vec<String>) -> Result<Node
         join,
         // The defaults are meant for a node that has the machine to itself.
         cache_mib: Some(16),
-        tail_mib: 16,
+        tail_mib: Some(16),
         ..Config::default()
     };
     let node = serve::start(&config).await?;

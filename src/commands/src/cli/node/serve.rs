@@ -27,7 +27,7 @@ use watertable_net::{
 use watertable_objects::{Store, read_only};
 use watertable_raft as raft;
 use watertable_runtime::{
-    Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, encryption_of,
+    Environment, Identity, JoinError, KeySource, KeySourceError, MasterKeys, MemoryBudget, encryption_of,
 };
 use watertable_storage::{self as storage, Engine};
 use watertable_terminal::time::parse_duration;
@@ -131,7 +131,7 @@ pub(crate) struct Arguments {
     /// How fast such a scrub reads, MiB a second [default: 4].
     #[arg(long, value_name = "MIB")]
     scrub_rate_mib: Option<std::num::NonZero<u32>>,
-    /// The most memory for the records that all triggers of this node deliver, MiB; 32 or more [default: 128].
+    /// The most memory for the records that all triggers of this node deliver, MiB; 32 or more [default: by the memory limit].
     #[arg(long, value_name = "MIB")]
     trigger_memory_mib: Option<u32>,
     /// How long a node may be down before its replicas are rebuilt on others; or `never` [default: 30m].
@@ -142,7 +142,10 @@ pub(crate) struct Arguments {
     /// The most that this node copies for moves of replicas, MiB a second [default: 64].
     #[arg(long, value_name = "MIB")]
     move_rate_mib: Option<NonZero<u32>>,
-    /// Memory for cached items, MiB [default: by the memory of the machine or container].
+    /// The memory that this node stays within, MiB [default: that of the container or machine].
+    #[arg(long, value_name = "MIB")]
+    memory_limit_mib: Option<NonZero<u32>>,
+    /// Memory for cached items, MiB [default: by the memory limit].
     #[arg(long, value_name = "MIB", env = "WATERTABLE_CACHE_MIB")]
     cache_mib: Option<NonZero<u32>>,
     /// Endpoint for functions given by an AWS name or ARN.
@@ -236,7 +239,8 @@ impl Arguments {
         config.partitions = self.partitions.unwrap_or(config.partitions);
         config.split_size_mib = self.split_size_mib.unwrap_or(config.split_size_mib);
         config.shard_rollover = self.shard_rollover.unwrap_or(config.shard_rollover);
-        config.trigger_memory_mib = self.trigger_memory_mib.unwrap_or(config.trigger_memory_mib);
+        config.memory_limit_mib = self.memory_limit_mib.or(config.memory_limit_mib);
+        config.trigger_memory_mib = self.trigger_memory_mib.or(config.trigger_memory_mib);
         config.erase_within = self.erase_within.unwrap_or(config.erase_within);
         config.scrub_every = self.scrub_every.unwrap_or(config.scrub_every);
         config.scrub_rate_mib = self.scrub_rate_mib.unwrap_or(config.scrub_rate_mib);
@@ -357,7 +361,7 @@ pub(crate) async fn start_temporary(data: &Path, store: Store, keys: ArchiveKeys
         encrypted_volume: true,
         ..Config::default()
     };
-    let environment = Environment::production(None, config.cache_bytes());
+    let environment = Environment::production(None, config.memory_budget().pools().cache);
     let digits: String = (0..4).map(|_| format!("{:016x}", (environment.random)())).collect();
     let master_keys = (keys.current.is_some() || keys.former.iter().any(Option::is_some))
         .then(|| MasterKeys { current: digits.parse().expect("64 digits"), former: None, envelope: None });
@@ -381,6 +385,7 @@ fn settings_of(
     master_keys: Option<MasterKeys>,
     archive: ArchiveSettings,
 ) -> Result<Settings, Error> {
+    let pools = config.memory_budget().pools();
     Ok(Settings {
         archive,
         listen: config.listen.clone(),
@@ -392,7 +397,9 @@ fn settings_of(
         split_bytes: Some(u64::from(config.split_size_mib.get()) << 20),
         shard_rollover: parse_delay(&config.shard_rollover)
             .map_err(|why| invalid(format!("shard-rollover: {why}")))?,
-        trigger_memory: trigger_memory(config.trigger_memory_mib)?,
+        trigger_memory: trigger_memory(pools.triggers)?,
+        request_memory: pools.requests as usize,
+        response_memory: pools.responses as usize,
         erase_within: parse_erase_within(&config.erase_within)
             .map_err(|why| invalid(format!("erase-within: {why}")))?,
         scrub: ScrubSettings {
@@ -421,7 +428,7 @@ fn settings_of(
         function_deny: DeniedAddresses::of_operator(&config.function_deny).map_err(invalid)?,
         format: format::NEWEST,
         cors: config.cors.clone(),
-        tail_bytes: config.tail_mib << 20,
+        tail_bytes: pools.tail as usize,
         segment_bytes: None,
         timing: raft::Timing::default(),
     })
@@ -440,12 +447,23 @@ fn parse_delay(text: &str) -> Result<Option<Duration>, String> {
     }
 }
 
-/// Converts the memory for triggers to bytes. With less than 32 MiB, the share of failing functions would not hold one read.
-fn trigger_memory(mib: u32) -> Result<usize, Error> {
-    if mib < 32 {
-        return Err(invalid(format!("trigger-memory-mib: {mib} is less than 32")));
+/// Checks the memory for triggers. With less than 32 MiB, the share of failing functions would not hold one read.
+fn trigger_memory(bytes: u64) -> Result<usize, Error> {
+    if bytes < 32 << 20 {
+        return Err(invalid(format!("trigger-memory-mib: {} is less than 32", bytes >> 20)));
     }
-    Ok((mib as usize) << 20)
+    Ok(bytes as usize)
+}
+
+/// Logs the start. A node with too little memory starts all the same: it may never get that load.
+fn log_start(budget: MemoryBudget) {
+    let limit_mib = budget.limit >> 20;
+    let cache_mib = budget.pools().cache >> 20;
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), memory_limit_mib = limit_mib, cache_mib, "starting");
+    if let Some(needed_mib) = budget.unmet_need().map(|bytes| bytes.div_ceil(1 << 20)) {
+        let advice = "Give it more, or leave out cache_mib, tail_mib and trigger_memory_mib";
+        tracing::warn!(limit_mib, needed_mib, advice, "this node has too little memory for a heavy load");
+    }
 }
 
 fn parse_erase_within(text: &str) -> Result<EraseWithin, String> {
@@ -469,7 +487,7 @@ async fn environment_of(
         };
     }
     let engine: Option<Engine> = config.engine.as_deref().map(str::parse).transpose().map_err(invalid)?;
-    let environment = Environment::production(engine, config.cache_bytes());
+    let environment = Environment::production(engine, config.memory_budget().pools().cache);
     let former = config.former_encryption_key.as_ref();
     let keys = match (&config.encryption_key, engine) {
         (Some(_), Some(engine @ (Engine::Fjall | Engine::Sled))) => {
@@ -577,7 +595,7 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
     let (commands, names_port) = (arguments.testing.then(testing::commands), arguments.port == Some(0));
     let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), cache_mib = config.cache_bytes() >> 20, "starting");
+    log_start(config.memory_budget());
     tracing::debug!(?config);
     let node = unless_signalled(async {
         founding::agree(&mut config).await?;

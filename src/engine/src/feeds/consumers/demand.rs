@@ -44,6 +44,11 @@ impl Demand {
         self.delivery == Delivery::Push || self.pulls > 0
     }
 
+    /// Whether a batch with records may be sent now.
+    pub(super) fn wants_records(&self) -> bool {
+        self.wants_batch() && self.credit > 0
+    }
+
     pub(super) fn credit(&self) -> u64 {
         self.credit
     }

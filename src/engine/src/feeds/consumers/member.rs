@@ -36,12 +36,13 @@ use super::{
     position::TablePosition,
     replacement::Succession,
     resolved::{ResolvedTime, ResolvedTimes},
+    turns::Turns,
 };
 use crate::feeds::{
     Error, Feeds, check_interval, is_at_risk,
     progress::{consumer_reader, encode_checkpoint},
 };
-use crate::node::{Marks, ReadTimeline, log_reader::RETRY_DELAY};
+use crate::node::{Charge, Marks, ReadTimeline, SMALL_PAGE_BYTES, log_reader::RETRY_DELAY};
 
 /// How long a program has to acknowledge what it was sent from a shard that is to go to another member.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -166,6 +167,10 @@ pub(super) struct Member {
     owned: BTreeMap<ShardKey, OwnedShard>,
     /// The shard that was served last.
     last_served: Option<ShardKey>,
+    /// The shard that has got a turn to read last.
+    last_turn: Option<ShardKey>,
+    /// The memory of its large pages.
+    charge: Charge,
     events: VecDeque<MemberEvent>,
     reads: Pending<ReadResponse>,
     releases: Pending<Result<(), Error>>,
@@ -217,6 +222,8 @@ impl Member {
                 .map(|it| ResolvedTimes::new(registration.feeds.clone(), key.clone(), it)),
             recoveries: start.as_ref().map(|start| start.recoveries),
             timeline,
+            last_turn: None,
+            charge: registration.feeds.node.response_memory().charge(0),
             feeds: registration.feeds.clone(),
             key,
             id: registration.member,
@@ -276,6 +283,7 @@ impl Member {
     ) -> Result<(), Error> {
         let (table_id, _) = self.key;
         let mut catalog = self.feeds.node.watch_catalog();
+        let memory = self.feeds.node.response_memory().clone();
         let mut cut_off = std::pin::pin!(self.feeds.node.clone().until_member_is_cut_off(table_id));
         loop {
             let now = catalog.borrow_and_update().clone();
@@ -304,6 +312,7 @@ impl Member {
             if consumer.has_ended(table) && self.events.is_empty() {
                 return Ok(());
             }
+            let is_exhausted = self.settle_memory();
             self.start_reads();
             self.resolve(consumer, table);
             self.check_idle();
@@ -346,6 +355,7 @@ impl Member {
                     return Err(Error::Unavailable("the node is stopping".to_owned()));
                 },
                 error = &mut cut_off => return Err(error),
+                () = memory.until_exhausted_is(!is_exhausted) => {}
                 () = reached(wake) => {}
             }
         }
@@ -474,15 +484,46 @@ impl Member {
         }
     }
 
+    /// Charges the large pages to the node. If its memory is used up, sheds those that the program cannot take now. Returns whether
+    /// it is still used up.
+    fn settle_memory(&mut self) -> bool {
+        let memory = self.feeds.node.response_memory();
+        let is_tight = memory.is_exhausted();
+        let has_demand = self.demand.wants_records();
+        let mut bytes = 0;
+        for owned in self.owned.values_mut().filter(|owned| owned.held_bytes() >= SMALL_PAGE_BYTES) {
+            if is_tight && owned.may_shed() && (!has_demand || owned.is_blocked()) {
+                owned.shed();
+            }
+            bytes += owned.held_bytes();
+        }
+        self.charge.resize(bytes);
+        memory.is_exhausted()
+    }
+
+    fn free_turns(&self) -> Turns {
+        Turns::free(self.owned.values(), self.feeds.node.response_memory(), self.demand.wants_records())
+    }
+
     /// Starts reads of the owned shards, if the program has credit left.
     fn start_reads(&mut self) {
         let records_max = self.demand.read_ahead();
         if records_max == 0 {
             return;
         }
-        for (shard, owned) in &mut self.owned {
-            if let Some(request) = owned.next_read(records_max) {
+        let mut turns = self.free_turns();
+        // In two passes, so that the shards get their turns one after another.
+        let last_turn = self.last_turn;
+        for is_later in [true, false] {
+            for (shard, owned) in
+                self.owned.iter_mut().filter(|(shard, _)| (Some(**shard) > last_turn) == is_later)
+            {
+                let free_before = turns.count();
+                let Some(request) = owned.next_read(records_max, &mut turns) else { continue };
                 let (shard, epoch) = (*shard, owned.epoch);
+                if turns.count() < free_before {
+                    self.last_turn = Some(shard);
+                }
                 let read = read_noting_loss(self.feeds.clone(), self.key.clone(), request, shard);
                 self.reads.push(read.map(move |value| InEpoch { shard, epoch, value }).boxed());
             }
@@ -491,10 +532,11 @@ impl Member {
 
     fn on_read(&mut self, read: InEpoch<ReadResponse>) -> Result<(), Error> {
         let InEpoch { shard, epoch, value } = read;
+        let mut turns = self.free_turns();
         let Some(owned) = self.owned.get_mut(&shard).filter(|owned| owned.epoch == epoch) else {
             return Ok(());
         };
-        owned.on_read(value, &self.options, self.feeds.node.now_ms())?;
+        owned.on_read(value, &self.options, self.feeds.node.now_ms(), &mut turns)?;
         self.report(shard, false);
         Ok(())
     }

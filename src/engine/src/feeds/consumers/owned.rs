@@ -8,6 +8,8 @@
 //! seal, and the children continue after the same key.
 //!
 //! For a member that pulls, a page of changes grows while it waits to be sent, up to one full batch.
+//!
+//! A large page needs a turn (`turns`).
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -24,11 +26,16 @@ use watertable_core::{
     stream::{Cursor, Numbering, Record, RecordBuilder, ShardId, StreamArn},
 };
 
-use super::{OpenConsumer, demand::Delivery, in_flight::InFlight};
+use super::{
+    OpenConsumer,
+    demand::Delivery,
+    in_flight::InFlight,
+    turns::{self, Turns},
+};
 use crate::node::log_reader::{LogReader, Page, PageRequest, RETRY_DELAY, RoutedShard};
 use crate::{
     feeds::{Error, copy},
-    node::{CopyPage, CopyRequest, LoggedChange, Node, PAGE_BYTES, project},
+    node::{CopyPage, CopyRequest, LoggedChange, Node, PAGE_BYTES, SMALL_PAGE_BYTES, project},
 };
 
 /// Most unacknowledged batches of one shard.
@@ -61,6 +68,23 @@ impl ReadRequest {
 pub(crate) enum ReadResponse {
     Changes(Result<Page<LoggedChange>, Error>),
     Copied(Result<CopyPage, Error>),
+}
+
+impl ReadResponse {
+    fn bytes(&self) -> usize {
+        let of_change = |change: &LoggedChange| {
+            change.key.len() + [&change.old, &change.new].into_iter().flatten().map(Bytes::len).sum::<usize>()
+        };
+        match self {
+            Self::Changes(Ok(page)) => page.records.iter().map(of_change).sum(),
+            Self::Copied(Ok(copied)) => bytes_of_copy(copied),
+            Self::Changes(Err(_)) | Self::Copied(Err(_)) => 0,
+        }
+    }
+}
+
+fn bytes_of_copy(copied: &CopyPage) -> usize {
+    copied.items.iter().map(|(key, item)| key.len() + item.len()).sum()
 }
 
 /// The next batch to send.
@@ -132,6 +156,12 @@ pub(crate) struct OwnedShard {
     page: Option<BufferedPage>,
     /// Copied items that wait until the changes before them are sent.
     copied: Option<CopyPage>,
+    /// About the bytes of `page` and `copied`.
+    held_bytes: usize,
+    /// Whether its next page is likely to be large.
+    is_behind: bool,
+    /// When it got its turn, if it has one.
+    turn_since: Option<Instant>,
     is_reading: bool,
     /// Whether to discard the result of the current read.
     is_stale: bool,
@@ -196,6 +226,9 @@ impl OwnedShard {
             is_storing: false,
             page: None,
             copied: None,
+            held_bytes: 0,
+            is_behind: true,
+            turn_since: None,
             is_reading: false,
             is_stale: false,
             has_gap: assigned.position.cursor() == Some(Cursor::AFTER_GAP)
@@ -215,14 +248,55 @@ impl OwnedShard {
         if is_leaving && self.release_by.is_none() {
             self.release_by = Some(deadline);
             // The next owner reads again what was read but not sent.
-            (self.page, self.copied) = (None, None);
-            self.has_gap_after_page = false;
-            self.reader.seek(self.sent.clone());
-            self.is_stale = self.is_reading;
+            self.shed();
         }
         if !is_leaving && !self.is_releasing {
             self.release_by = None;
         }
+    }
+
+    /// Drops what was read but not sent. It is read again.
+    pub(crate) fn shed(&mut self) {
+        self.page = None;
+        self.copied = None;
+        self.held_bytes = 0;
+        self.has_gap_after_page = false;
+        self.is_drained = false;
+        self.reader.seek(self.sent.clone());
+        self.is_stale = self.is_reading;
+    }
+
+    /// About the bytes that were read and not sent.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    fn count_held_bytes(&mut self) {
+        let records = self.page.iter().flat_map(|page| &page.records);
+        let of_records: usize = records.map(|(_, record)| record.size_bytes).sum();
+        self.held_bytes = of_records + self.copied.as_ref().map_or(0, bytes_of_copy);
+    }
+
+    /// Whether it may be made to read again what it holds. Copied items would then be of a later time, and wait for further changes.
+    pub(crate) fn may_shed(&self) -> bool {
+        self.copied.is_none()
+    }
+
+    /// Whether its next batch waits for the program's answer to the last one.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.in_flight.is_some() || self.is_storing
+    }
+
+    /// When its turn ends if its read has not. `None`: it has no turn, or holds a large page.
+    fn turn_end(&self) -> Option<Instant> {
+        let is_awaited = self.is_reading && self.held_bytes() < SMALL_PAGE_BYTES;
+        self.turn_since.filter(|_| is_awaited).map(|since| since + turns::READ_TIME_MAX)
+    }
+
+    /// Whether it holds a large page, or is reading one.
+    pub(crate) fn has_turn(&self, now: Instant) -> bool {
+        let holds_large_page = self.turn_since.is_some() && self.held_bytes() >= SMALL_PAGE_BYTES;
+        holds_large_page || self.turn_end().is_some_and(|end| now < end)
     }
 
     /// Whether to hand the shard to another member now.
@@ -241,7 +315,7 @@ impl OwnedShard {
             Some(in_flight) => in_flight.retry_at(),
             None => self.release_by,
         };
-        due.filter(|due| *due > now)
+        due.into_iter().chain(self.turn_end()).filter(|due| *due > now).min()
     }
 
     /// How far the program certainly has the records. A sequential member may still give its batch back.
@@ -264,7 +338,7 @@ impl OwnedShard {
     }
 
     /// The next read, which counts as started; `None` if none is due.
-    pub(crate) fn next_read(&mut self, credit: u64) -> Option<ReadRequest> {
+    pub(crate) fn next_read(&mut self, credit: u64, turns: &mut Turns) -> Option<ReadRequest> {
         let waits = self.is_reading || self.has_gap_after_page || self.release_by.is_some();
         if waits || self.unacknowledged.len() >= BATCHES_MAX {
             return None;
@@ -286,8 +360,20 @@ impl OwnedShard {
             }
             _ => ReadRequest::Changes(self.reader.request(limit, waits_for_records)?),
         };
+        if self.is_behind || self.held_bytes() >= SMALL_PAGE_BYTES {
+            self.keep_or_take_turn(turns).then_some(())?;
+        } else {
+            self.turn_since = None;
+        }
         self.is_reading = true;
         Some(request)
+    }
+
+    /// Returns whether it has a turn now.
+    fn keep_or_take_turn(&mut self, turns: &mut Turns) -> bool {
+        let has_turn = self.has_turn(turns.now) || turns.take(self.is_blocked());
+        self.turn_since = has_turn.then_some(turns.now);
+        has_turn
     }
 
     /// Handles the result of a read. Errors: the shard cannot be read any further.
@@ -296,10 +382,15 @@ impl OwnedShard {
         read: ReadResponse,
         options: &OpenConsumer,
         now_ms: u64,
+        turns: &mut Turns,
     ) -> Result<(), Error> {
+        let bytes = read.bytes();
+        self.is_behind = bytes >= SMALL_PAGE_BYTES;
+        // A read that has outlasted its turn keeps its page. If all reads are slow, none would ever find a turn free.
+        let lacks_turn = self.is_behind && self.turn_since.is_none() && !self.keep_or_take_turn(turns);
         self.is_reading = false;
         self.is_drained = false;
-        if std::mem::take(&mut self.is_stale) || self.release_by.is_some() {
+        if std::mem::take(&mut self.is_stale) || self.release_by.is_some() || lacks_turn {
             return Ok(()); // it is read again, by this member or the next owner
         }
         let buffered = match read {
@@ -324,6 +415,7 @@ impl OwnedShard {
                 Err(error) => return Err(error),
             },
         };
+        self.count_held_bytes();
         buffered.map_err(|error| Error::internal("a logged change or an item does not decode", &error))
     }
 
@@ -507,6 +599,7 @@ impl OwnedShard {
         if ends {
             self.on_page_sent();
         }
+        self.count_held_bytes();
         Some(sending)
     }
 

@@ -221,12 +221,13 @@ impl Program {
     /// Ends the current read, and begins the next.
     fn read(&mut self, partition: &FakePartition, credit: u64) {
         self.finish_read();
-        self.reading = self.owned.next_read(credit).map(|request| partition.respond(request));
+        self.reading =
+            self.owned.next_read(credit, &mut all_turns()).map(|request| partition.respond(request));
     }
 
     fn finish_read(&mut self) {
         if let Some(read) = self.reading.take() {
-            self.owned.on_read(read, &self.options, 1).expect("it can be read");
+            self.owned.on_read(read, &self.options, 1, &mut all_turns()).expect("it can be read");
         }
     }
 
@@ -360,7 +361,7 @@ fn a_gap_behind_a_waiting_page_is_told_after_that_page() {
     let mut program = stream_reader(Delivery::Pull);
     let mut partition = FakePartition::default();
     trickle(&mut program, &mut partition, 0..2);
-    program.owned.next_read(10).expect("the page has room");
+    program.owned.next_read(10, &mut all_turns()).expect("the page has room");
     program.reading = Some(ReadResponse::Changes(Err(Error::Trimmed)));
     program.read(&partition, 10);
     assert_eq!(program.pull(10).map(|batch| (batch.records.len(), batch.has_gap)), Some((2, false)));
@@ -405,4 +406,8 @@ fn a_shard_stays_with_a_running_handler_beyond_the_deadline() {
     sequential.give_back(1, now);
     assert!(sequential.is_release_due(now));
     assert!(!sequential.is_ready(10, now + Duration::from_secs(60)), "the next owner retries the batch");
+}
+
+fn all_turns() -> Turns {
+    Turns::free(std::iter::empty(), &crate::node::ResponseMemory::new(usize::MAX), true)
 }
