@@ -8,7 +8,7 @@ run_seeds() {
     step_passed || return 0
     depends_on "$programs/simulation"
     choose_seed
-    for scenario in short trimming delivery service outages transactions archive recovery damage leaders races retention; do
+    for scenario in short trimming delivery service outages links transactions archive recovery damage leaders races retention; do
         # With fewer seeds than coverage_seeds, a rare situation may be missing by chance.
         count=$SEEDS coverage_seeds=100
         [[ $scenario != retention ]] || count=$RETENTION_SEEDS coverage_seeds=30
@@ -17,6 +17,13 @@ run_seeds() {
             --judge-coverage "$coverage_seeds" --timeout 1800 --journal "$kept/journal"
         ((count >= coverage_seeds)) || skip "coverage of $scenario" "it takes $coverage_seeds seeds, and $count ran"
     done
+}
+
+run_scale() {
+    build simulation
+    step_passed || return 0
+    depends_on "$programs/simulation"
+    part scale "$programs/simulation" scale
 }
 
 run_instructions() {

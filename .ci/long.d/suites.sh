@@ -19,7 +19,7 @@ add_suite() {
 
 # Fixed seeds for each scenario of the simulator.
 declare -A seed_counts=([short]=6 [trimming]=6 [delivery]=6 [service]=6 [outages]=6 [transactions]=20 [archive]=20 [recovery]=8 [damage]=8
-    [leaders]=16 [races]=37)
+    [links]=6 [leaders]=16 [races]=37)
 
 # Within a kind, the suites start in this order.
 list_suites() {

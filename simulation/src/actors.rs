@@ -4,6 +4,7 @@ mod archivist;
 mod auditor;
 mod bank;
 mod bookkeeper;
+pub mod crowd;
 mod disaster;
 mod dynamodb;
 mod function;

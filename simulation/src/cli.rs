@@ -11,6 +11,7 @@ mod plan;
 mod replay;
 mod report;
 mod run;
+mod scale;
 mod shrink;
 
 use std::{
@@ -65,6 +66,8 @@ enum Command {
     Mutants(mutants::Mutants),
     /// Count the instructions of hot paths, and compare them with the recorded ones.
     Costs(costs::Costs),
+    /// Let a small and a large cluster lose a zone, and compare how they heal.
+    Scale(scale::Scale),
 }
 
 /// Runs the command. Exit code 0: all is well; 1: a run failed, or too little was exercised; 2: the command could not
@@ -80,6 +83,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
         Command::Shrink(shrink) => shrink.run(),
         Command::Mutants(mutants) => mutants.run(),
         Command::Costs(costs) => costs.run(),
+        Command::Scale(scale) => scale.run(),
     });
     match done {
         Ok(true) => ExitCode::SUCCESS,
@@ -120,6 +124,7 @@ impl Children {
             | Scenario::Delivery
             | Scenario::Service
             | Scenario::Outages
+            | Scenario::Links
             | Scenario::Transactions
             | Scenario::Archive
             | Scenario::Recovery

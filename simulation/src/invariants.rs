@@ -8,6 +8,7 @@
 //! seeds, its invariant is never exercised and proves nothing.
 
 mod batch_names;
+pub mod catch_up;
 pub mod caught_up;
 mod chain;
 mod complete;

@@ -10,11 +10,13 @@ mod faults;
 mod growth;
 mod indexes;
 mod leaders;
+mod links;
 mod outages;
 mod races;
 mod readers;
 mod recovery;
 mod retention;
+mod scale;
 mod service;
 mod storage;
 mod transactions;
@@ -49,6 +51,8 @@ pub enum Scenario {
     Service,
     /// One long outage of a disk, a link, a zone or the catalog, which the rest of the cluster must outlast.
     Outages,
+    /// A node that has missed megabytes catches up over a narrow link.
+    Links,
     /// A few seconds of nothing but transactions.
     Transactions,
     /// A few seconds of backups and restores, with a store that has faults, too.
@@ -388,6 +392,7 @@ impl Plan {
             Scenario::Delivery => Self::delivery(seed).with_resumers().with_indexes(),
             Scenario::Service => Self::service(seed).with_indexes().with_bank(),
             Scenario::Outages => return Self::outages(seed),
+            Scenario::Links => return Self::links(seed),
             Scenario::Recovery => return Self::recovery(seed),
             Scenario::Damage => return Self::damage(seed),
             Scenario::Transactions => Self::transactions(seed),
@@ -409,6 +414,8 @@ impl Plan {
             _ => plan.with_growth(40).with_lineage(60),
         };
         let plan = plan.with_new_retention().with_backlogs();
+        let may_be_narrow = matches!(scenario, Scenario::Short | Scenario::Trimming | Scenario::Delivery);
+        let plan = if may_be_narrow { plan.with_narrow_link() } else { plan };
         match scenario {
             Scenario::Trimming => plan.with_quick_storage().with_item_store_faults(25).with_blows_at_trims(),
             Scenario::Short
@@ -418,6 +425,7 @@ impl Plan {
             | Scenario::Archive => plan.with_quick_storage().with_item_store_faults(25),
             Scenario::Leaders => plan.with_quick_storage(),
             Scenario::Outages
+            | Scenario::Links
             | Scenario::Recovery
             | Scenario::Damage
             | Scenario::Races

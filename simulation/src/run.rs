@@ -1,6 +1,7 @@
 //! A run, from an empty cluster to the verdict.
 
 mod repairs;
+pub mod scale;
 mod schedule;
 mod timeline;
 
@@ -19,7 +20,7 @@ use crate::{
         stage::{Shared, Stage, now},
     },
     history::{History, Loss, Micros, NEVER, Notice, Protocol, SessionEvent},
-    invariants::{self, caught_up, delivered, observer::Observer},
+    invariants::{self, catch_up::CatchUp, caught_up, delivered, observer::Observer},
     oracle::{Oracle, StreamSpec},
     plan::{CLIENT_HOSTS, FaultKind, Plan, Scenario},
     trace::{self, Trace},
@@ -108,6 +109,8 @@ struct Run {
     world: World,
     shared: Shared,
     observer: Observer,
+    /// Only in the scenario `links`. In others, clients' large requests share a narrow link with the entries.
+    catch_up: Option<CatchUp>,
     oracle: Arc<Mutex<Oracle>>,
     /// The oracle as it was when the disks' snapshots were taken.
     oracle_of_snapshots: Oracle,
@@ -140,6 +143,7 @@ impl Run {
             world,
             shared,
             observer: observer_of(plan),
+            catch_up: (plan.scenario == Scenario::Links).then(CatchUp::default),
             oracle,
             oracle_of_snapshots: Oracle::default(),
             trace: trace.clone(),
@@ -427,6 +431,9 @@ impl Run {
             eprint!("\rhour {hours} of {}", (self.plan.faults_ms + self.plan.rest_ms) / 3_600_000);
         }
         self.observer.observe(&self.world, &mut self.marks)?;
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.look(&self.world, self.observer.last(), &mut self.marks)?;
+        }
         self.shared.update_majorities(|before| self.world.majorities(self.observer.last(), before));
         self.observer.watch_retention(&self.world, &self.oracle.lock(), micros(now), &mut self.marks)?;
         self.timeline.note_look(micros(now) / 1_000, self.observer.last());

@@ -3,6 +3,7 @@
 mod coup;
 mod damage;
 pub mod health;
+pub mod links;
 pub mod machine;
 pub mod network;
 mod shuffle;
@@ -27,6 +28,7 @@ use self::{
     coup::Coup,
     damage::Damage,
     health::{Health, Majorities, Place},
+    links::Links,
     machine::{DiskImage, Machine, Order, Stall},
     shuffle::Shuffle,
     store::FaultyStore,
@@ -57,6 +59,7 @@ pub type Look = BTreeMap<usize, BTreeMap<GroupId, MemberState>>;
 pub struct World {
     pub sim: Sim<'static>,
     pub machines: Vec<Arc<Machine>>,
+    pub links: Links,
     store: Arc<FaultyStore>,
     /// For the machines that come later, like the observer.
     plan: Plan,
@@ -125,12 +128,16 @@ impl World {
             .enable_random_order()
             .build();
         let store = Arc::new(FaultyStore::new(plan.seed));
+        let links = Links::default();
         let machines: Vec<_> = (0..plan.nodes)
-            .map(|number| Arc::new(Machine::new(plan, number, store.clone(), observer.clone())))
+            .map(|number| {
+                Arc::new(Machine::new(plan, number, store.clone(), links.clone(), observer.clone()))
+            })
             .collect();
         machines.iter().for_each(|machine| plug_in(&mut sim, machine));
         Self {
             sim,
+            links,
             store,
             plan: plan.clone(),
             observer,
@@ -244,6 +251,7 @@ impl World {
             FaultKind::Partition { nodes } => nodes.iter().flat_map(|node| from_others(*node)).collect(),
             FaultKind::Mute { node }
             | FaultKind::Deaf { node }
+            | FaultKind::NarrowLink { node, .. }
             | FaultKind::MajorityLost { survivor: node } => from_others(*node).collect(),
             FaultKind::OneWay { from: one, to: other } | FaultKind::Hold { one, other } => {
                 vec![Place::Between(*one, *other)]
@@ -391,6 +399,7 @@ impl World {
             FaultKind::Latency { max_ms } => {
                 self.sim.set_max_message_latency(Duration::from_millis(*max_ms).max(self.latency));
             }
+            FaultKind::NarrowLink { node, rate } => self.machines[*node].link.set_rate(Some(*rate)),
             FaultKind::Clock { node, by_ms } => self.machines[*node].clock.step(*by_ms),
             FaultKind::DiskFull { node } => {
                 let files = &self.machines[*node].files;
@@ -467,6 +476,7 @@ impl World {
             &self.plan,
             self.machines.len(),
             self.store.clone(),
+            self.links.clone(),
             self.observer.clone(),
         ));
         plug_in(&mut self.sim, &machine);
@@ -486,17 +496,21 @@ impl World {
         self.has_replaced = true;
         self.add_machine();
         if is_lost {
-            old.lose();
-            self.crash(number, Crash::Everything, Duration::MAX);
+            self.lose(number);
         }
         self.leaving.push(leaving.id().0);
+    }
+
+    /// Loses a machine for good, with its disk.
+    pub fn lose(&mut self, number: usize) {
+        self.machines[number].lose();
+        self.crash(number, Crash::Everything, Duration::MAX);
     }
 
     /// Loses all other machines, and has this one recover its node.
     fn lose_all_but(&mut self, survivor: usize) {
         for number in (0..self.machines.len()).filter(|number| *number != survivor) {
-            self.machines[number].lose();
-            self.crash(number, Crash::Everything, Duration::MAX);
+            self.lose(number);
         }
         self.machines[survivor].recover_at_next_start();
         self.crash(survivor, Crash::Everything, self.sim.elapsed() + RESTART);
@@ -571,6 +585,7 @@ impl World {
             FaultKind::Hold { one, other } => self.sim.release(machine::name(*one), machine::name(*other)),
             FaultKind::CutOff { node } => self.with_clients(*node, |sim, one, other| sim.repair(one, other)),
             FaultKind::Latency { .. } => self.sim.set_max_message_latency(self.latency),
+            FaultKind::NarrowLink { node, .. } => self.machines[*node].link.set_rate(None),
             FaultKind::Clock { node, by_ms } => self.machines[*node].clock.step(-by_ms),
             FaultKind::DiskFull { node } => self.machines[*node].files.set_capacity(None),
             FaultKind::IsolateLeader { group, .. } => {

@@ -97,7 +97,8 @@ impl Observer {
         &self.last
     }
 
-    fn look(world: &World) -> Look {
+    /// Looks once, and checks nothing.
+    pub fn look(world: &World) -> Look {
         let nodes = world.machines.iter().enumerate();
         let up = nodes.filter_map(|(number, machine)| Some((number, machine.node()?)));
         up.map(|(number, node)| {

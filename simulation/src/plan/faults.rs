@@ -70,6 +70,8 @@ pub enum FaultKind {
     CutOff { node: usize },
     /// Messages take up to `max_ms`.
     Latency { max_ms: u64 },
+    /// All that other nodes send to this one shares `rate` bytes a second.
+    NarrowLink { node: usize, rate: u64 },
     /// A clock is set ahead by `by_ms`, or back if that is negative.
     Clock { node: usize, by_ms: i64 },
     /// A disk is full.
@@ -173,6 +175,7 @@ impl FaultKind {
                 | Self::Hold { .. }
                 | Self::CutOff { .. }
                 | Self::Latency { .. }
+                | Self::NarrowLink { .. }
                 | Self::IsolateLeader { .. }
                 | Self::Squall { .. }
                 | Self::Coups { .. }
@@ -222,6 +225,7 @@ impl FaultKind {
             Self::Hold { .. } => "hold",
             Self::CutOff { .. } => "cut_off",
             Self::Latency { .. } => "latency",
+            Self::NarrowLink { .. } => "narrow_link",
             Self::Clock { .. } => "clock",
             Self::DiskFull { .. } => "disk_full",
             Self::SyncFails { .. } => "sync_fails",

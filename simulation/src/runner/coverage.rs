@@ -14,6 +14,7 @@ pub fn marks_required(scenario: Scenario) -> Vec<&'static str> {
         Scenario::Delivery => DELIVERY,
         Scenario::Service => SERVICE,
         Scenario::Outages => OUTAGES,
+        Scenario::Links => LINKS,
         Scenario::Transactions => TRANSACTIONS,
         Scenario::Archive => ARCHIVE,
         Scenario::Recovery => RECOVERY,
@@ -39,6 +40,7 @@ const SHORT: &[&str] = &[
     "fault: hold",
     "fault: cut_off",
     "fault: latency",
+    "fault: narrow_link",
     "fault: clock",
     "fault: disk_full",
     "fault: sync_fails",
@@ -172,6 +174,15 @@ const OUTAGES: &[&str] = &[
     "path: a request was passed on",
     "path: a rollover waited for the catalog",
     "path: a shard rolled over",
+];
+
+const LINKS: &[&str] = &[
+    "fault: kill",
+    "fault: partition",
+    "fault: replace",
+    "invariant: catch_up",
+    "invariant: served",
+    "path: a node caught up over a narrow link",
 ];
 
 const RECOVERY: &[&str] = &[

@@ -28,11 +28,16 @@ const STACK_BYTES: usize = 64 << 20;
 
 /// Runs a plan. A panic ends the process instead of returning.
 pub fn run(plan: Plan, shown: Shown) -> anyhow::Result<Outcome> {
+    seeded(plan.seed, move || run::run(&plan, shown))
+}
+
+/// Does any simulation in the same way.
+pub fn seeded<T: Send + 'static>(seed: u64, work: impl FnOnce() -> T + Send + 'static) -> anyhow::Result<T> {
     panic::set_hook(Box::new(end));
     // Only threads that start after this have hash maps with this seed.
-    entropy::seed(plan.seed);
+    entropy::seed(seed);
     let thread = thread::Builder::new().name("run".to_owned()).stack_size(STACK_BYTES);
-    let run = thread.spawn(move || run::run(&plan, shown)).context("starting the thread of the run")?;
+    let run = thread.spawn(work).context("starting the thread of the run")?;
     Ok(run.join().expect("a panic ends the process, so the thread ends well"))
 }
 

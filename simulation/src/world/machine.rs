@@ -38,7 +38,8 @@ use crate::{
     history::EPOCH_MS,
     plan::Plan,
     world::{
-        network::{Network, PORT, listen},
+        links::{Link, Links},
+        network::{PORT, listen},
         store::FaultyStore,
     },
 };
@@ -152,6 +153,10 @@ fn archive(plan: &Plan, store: Store) -> ArchiveSettings {
 pub struct Machine {
     /// Its name in the network.
     pub name: String,
+    /// Carries what other nodes send it.
+    pub link: Arc<Link>,
+    /// Those of all machines.
+    links: Links,
     /// The files of the log.
     pub files: MemoryFiles,
     /// How long a write to the log takes, ms.
@@ -213,7 +218,13 @@ pub fn address(number: usize) -> String {
 
 impl Machine {
     /// Creates a machine with an empty disk.
-    pub fn new(plan: &Plan, number: usize, store: Arc<FaultyStore>, observer: Observer) -> Self {
+    pub fn new(
+        plan: &Plan,
+        number: usize,
+        store: Arc<FaultyStore>,
+        links: Links,
+        observer: Observer,
+    ) -> Self {
         let settings = Settings {
             listen: address(number),
             advertise: None,
@@ -257,6 +268,8 @@ impl Machine {
         let mut random = Random::new(plan.seed, &name(number));
         Self {
             name: name(number),
+            link: links.add(&name(number)),
+            links,
             files: MemoryFiles::new(),
             sync_ms: Arc::new(AtomicU64::new(plan.sync_ms)),
             stall: Arc::default(),
@@ -341,6 +354,7 @@ impl Machine {
             tokio::spawn(writing);
         }));
         let store = self.items.clone();
+        let links = self.links.clone();
         Environment {
             clock: Arc::new(move || clock.now_ms()),
             monotonic: Arc::new(move || steady.elapsed_ms().unsigned_abs()),
@@ -353,8 +367,8 @@ impl Machine {
             stores: Arc::new(move |_, _| {
                 Ok(Stores { items: items.clone(), catalog: catalog.clone(), quarantined: None })
             }),
-            connector: Arc::new(Network),
-            listen: Arc::new(|address| listen(address).boxed()),
+            connector: Arc::new(links.clone()),
+            listen: Arc::new(move |address| listen(address, links.clone()).boxed()),
             is_clock_synchronised: Arc::new(|| false),
             connections_max: 1000,
             group_threads: Default::default(),

@@ -14,10 +14,12 @@ use turmoil::net::{TcpListener, TcpStream};
 use watertable_runtime::Listening;
 use watertable_wire::rpc::{Connector, Io, Remote};
 
+use super::links::Links;
+
 /// The port of every node.
 pub const PORT: u16 = 8000;
 
-/// Connects over turmoil.
+/// Connects a client over turmoil.
 #[derive(Clone, Copy, Debug)]
 pub struct Network;
 
@@ -27,14 +29,24 @@ impl Connector for Network {
     }
 }
 
+/// Connects a node.
+impl Connector for Links {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Io>> {
+        let links = self.clone();
+        async move { Ok(Io::new(links.shape(TcpStream::connect(address).await?)?)) }.boxed()
+    }
+}
+
 /// Listens on this host. Every client seems to run on this machine, because a node without access keys speaks the
 /// DynamoDB protocol only with local programs.
-pub async fn listen(address: String) -> io::Result<Listening> {
+pub async fn listen(address: String, links: Links) -> io::Result<Listening> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-    let connections = stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await;
-        let near = |remote: SocketAddr| Remote::new((Ipv4Addr::LOCALHOST, remote.port()).into(), None);
-        Some((accepted.map(|(stream, remote)| Io::from(stream, near(remote))), listener))
+    let accepted =
+        stream::unfold(listener, |listener| async move { Some((listener.accept().await, listener)) });
+    let connections = accepted.map(move |accepted: io::Result<(TcpStream, SocketAddr)>| {
+        let (stream, remote) = accepted?;
+        let near = Remote::new((Ipv4Addr::LOCALHOST, remote.port()).into(), None);
+        Ok(Io::from(links.shape(stream)?, near))
     });
     Ok(Listening { address, connections: connections.boxed() })
 }
