@@ -50,6 +50,13 @@ run_growth() {
     part growth tests/growth/run --program "$programs/watertable"
 }
 
+run_catch_up() {
+    build release
+    step_passed || return 0
+    depends_on "$programs/watertable" tests/catch-up tests/harness
+    part catch-up tests/catch-up/run --program "$programs/watertable"
+}
+
 run_outages() {
     if ! has nft || ! has ip; then install_from_debian nftables iproute2; fi
     if ! has nft || ! has ip; then
