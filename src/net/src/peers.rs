@@ -7,9 +7,9 @@
 //! - A second stream on that connection carries small forwarded calls (`Peers::call`), which `serve_calls` executes.
 //! - Where nothing between the nodes is in their way, `links` carry the messages and the calls. The streams then carry only pings.
 //!
-//! Every request has a timeout, chosen by the caller (`requests`). Entries wait for credit before they are queued (`flow`). The queue to
-//! a node is bounded: when it is full, a request fails at once as [`Error::Unreachable`]. Without a connection it fails when the next attempt to connect does. Raft retries by
-//! itself.
+//! Every request has a timeout, chosen by the caller (`requests`). Entries wait for credit before they are queued (`flow`).
+//! The queue to a node is bounded: when it is full, a request fails at once as [`Error::Unreachable`]. Without a connection it fails
+//! when the next attempt to connect does. Raft retries by itself.
 //!
 //! Each pair of nodes has two connections, one for the requests of each node, instead of one for both. That costs one more
 //! socket per pair, but no rules are needed for who connects and who responds after a failure.
@@ -23,6 +23,7 @@ mod links;
 mod reach;
 mod requests;
 mod route;
+mod snapshots;
 mod watchdog;
 
 use std::{
@@ -37,7 +38,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
+    sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -52,9 +53,10 @@ use watertable_wire::rpc::{
 
 use self::{
     calls::Calls,
-    flow::Flow,
+    flow::{Flow, Total},
     framing::Ticks,
     route::{Outbox, Route},
+    snapshots::{SnapshotTurns, SourceTurns},
 };
 pub use self::{
     calls::{Call, serve_calls},
@@ -63,6 +65,7 @@ pub use self::{
     flow::{Credit, Lane},
     framing::LINK_MARK,
     links::IncomingLink,
+    snapshots::SnapshotTurn,
 };
 use crate::proof::is_unproven;
 use crate::threads::GroupThreads;
@@ -71,8 +74,6 @@ use crate::threads::GroupThreads;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval, in pings, at which a node that was never reached is looked for at other addresses.
 const SEARCH_PINGS: u32 = 10;
-/// How many snapshots are pulled from one node at a time. Each has a window of HTTP/2 in flight, and more would not be faster.
-const SNAPSHOTS_MAX: usize = 2;
 /// How often a lasting refusal by another node is logged.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -121,6 +122,8 @@ struct Shared {
     hints: Mutex<Vec<String>>,
     generation: Mutex<Generation>,
     ids: AtomicU64,
+    in_flight: Total,
+    snapshots: SnapshotTurns,
     /// Whether this node's disk hangs or is slow.
     is_stalled: AtomicBool,
     /// Counts changes of who is alive, and whose disk is stalled.
@@ -186,8 +189,7 @@ struct Peer {
     /// The route of each group thread's latest link. It may be closed.
     links: Mutex<Vec<Option<Arc<Route>>>>,
     flow: Flow,
-    /// Turns to pull a snapshot from it.
-    snapshots: Arc<Semaphore>,
+    snapshots: SourceTurns,
     /// Whether the node has said on the current connection that it accepts links.
     accepts_links: watch::Sender<bool>,
     state: Mutex<PeerState>,
@@ -266,6 +268,8 @@ impl Peers {
             peers: Mutex::default(),
             hints: Mutex::default(),
             ids: AtomicU64::new(1),
+            in_flight: Total::default(),
+            snapshots: SnapshotTurns::default(),
             is_stalled: AtomicBool::new(false),
             liveness: watch::Sender::new(0),
             expelled: watch::Sender::new(None),
@@ -353,8 +357,8 @@ impl Peers {
             address: watch::Sender::new(address.to_owned()),
             stream,
             links: Mutex::new(vec![None; self.shared.threads.count()]),
-            flow: Flow::default(),
-            snapshots: Semaphore::new(SNAPSHOTS_MAX).into(),
+            flow: Flow::new(&self.shared.in_flight),
+            snapshots: SourceTurns::default(),
             accepts_links: watch::Sender::new(false),
             state: Mutex::new(PeerState {
                 listed: is_listed.then(|| address.to_owned()),
@@ -399,9 +403,9 @@ impl Peers {
     }
 
     /// Waits for a turn to pull a snapshot from a node.
-    pub async fn snapshot_turn(&self, node: NodeId) -> Result<OwnedSemaphorePermit, Error> {
-        let turns = self.peer(node)?.snapshots.clone();
-        Ok(turns.acquire_owned().await.expect("it is never closed"))
+    pub async fn snapshot_turn(&self, node: NodeId, is_for_balance: bool) -> Result<SnapshotTurn, Error> {
+        let source = self.peer(node)?;
+        Ok(self.shared.snapshots.take(&source.snapshots, is_for_balance).await)
     }
 
     /// Sends a call on the stream for calls. `None`: nothing was sent, because that stream is not open or does not accept the

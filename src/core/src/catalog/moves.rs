@@ -195,6 +195,12 @@ impl Partition {
         moving.is_some_and(|moving| !moving.from.contains(&node)) && self.replicas.contains(&node)
     }
 
+    /// Whether it gets that only for balance. The partition then does not depend on it.
+    pub fn is_incoming_for_balance(&self, node: NodeId) -> bool {
+        let moving = self.placement.moving.as_ref();
+        moving.is_some_and(|moving| moving.reason.is_balancing()) && self.is_incoming(node)
+    }
+
     /// Whether a node should have no replica, but may not delete it yet.
     pub fn is_outgoing(&self, node: NodeId) -> bool {
         self.placement.moving.as_ref().is_some_and(|moving| moving.outgoing.contains(&node))

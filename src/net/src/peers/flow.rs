@@ -6,7 +6,13 @@
 //! Entries that a commit waits for have a lane of their own. The window of the other lane follows the link: it grows until responses
 //! are delayed, as in LEDBAT (RFC 6817). So catching up fills a link of any speed, and delays other messages by about [`DELAY_TARGET`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
@@ -15,6 +21,8 @@ use tokio::{sync::Notify, time::Instant};
 const WINDOW_MAX: usize = 8 * 1024 * 1024;
 /// The smallest one, with which catching up begins.
 const WINDOW_MIN: usize = 512 * 1024;
+/// While so many bytes are on their way to all nodes together, each window is the smallest. So none depends on another node.
+const TOTAL_MAX: usize = 4 * WINDOW_MAX;
 /// How much longer than the fastest response a response may take, before the window shrinks. Well below an election timeout.
 const DELAY_TARGET: Duration = Duration::from_millis(100);
 /// After this time without a response, what is known of the link is out of date.
@@ -29,6 +37,10 @@ pub enum Lane {
     CatchUp,
 }
 
+/// The bytes in flight to all nodes.
+#[derive(Clone, Default)]
+pub(super) struct Total(Arc<AtomicUsize>);
+
 /// The budget of one node.
 pub(super) struct Flow {
     live: Arc<Gate>,
@@ -41,6 +53,7 @@ struct Gate {
     queue: tokio::sync::Mutex<()>,
     state: Mutex<GateState>,
     returned: Notify,
+    total: Total,
 }
 
 struct GateState {
@@ -64,13 +77,12 @@ pub struct Credit {
     bytes: usize,
 }
 
-impl Default for Flow {
-    fn default() -> Self {
-        Self { live: Gate::new(None), catch_up: Gate::new(Some(Window::new(Instant::now()))) }
-    }
-}
-
 impl Flow {
+    pub(super) fn new(total: &Total) -> Self {
+        let window = Window::new(Instant::now());
+        Self { live: Gate::new(None, total.clone()), catch_up: Gate::new(Some(window), total.clone()) }
+    }
+
     /// Waits until the lane's window has room. The last sender may exceed it, so any size can pass.
     pub(super) async fn take(&self, lane: Lane, bytes: usize) -> Credit {
         let gate = match lane {
@@ -86,16 +98,19 @@ impl Flow {
 }
 
 impl Gate {
-    fn new(window: Option<Window>) -> Arc<Self> {
+    fn new(window: Option<Window>, total: Total) -> Arc<Self> {
         let state = Mutex::new(GateState { in_flight: 0, window });
-        Arc::new(Self { queue: Default::default(), state, returned: Notify::new() })
+        Arc::new(Self { queue: Default::default(), state, returned: Notify::new(), total })
     }
 
     fn try_take(&self, bytes: usize) -> bool {
         let mut state = self.state.lock();
-        let has_room = state.in_flight < state.window.map_or(WINDOW_MAX, |window| window.bytes);
+        let is_crowded = self.total.0.load(Ordering::Relaxed) >= TOTAL_MAX;
+        let window = state.window.map_or(WINDOW_MAX, |window| window.bytes);
+        let has_room = state.in_flight < if is_crowded { WINDOW_MIN } else { window };
         if has_room {
             state.in_flight += bytes;
+            self.total.0.fetch_add(bytes, Ordering::Relaxed);
         }
         has_room
     }
@@ -125,6 +140,7 @@ impl Credit {
         if bytes != self.bytes {
             let mut state = self.gate.state.lock();
             state.in_flight = state.in_flight - self.bytes + bytes;
+            self.gate.total.0.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed); // it wraps, too
             self.bytes = bytes;
             self.gate.returned.notify_one();
         }
@@ -164,7 +180,7 @@ mod tests {
     }
 
     async fn catch_up(groups: u32, bytes_per_second: f64, round_trip: Duration) -> Run {
-        let flow = Flow::default();
+        let flow = Flow::new(&Total::default());
         let began = Instant::now();
         let link_free_at = Cell::new(began);
         let longest_queue = Cell::new(Duration::ZERO);
@@ -197,12 +213,23 @@ mod tests {
 
     #[tokio::test]
     async fn live_entries_do_not_wait_for_old_ones_but_are_bounded_too() {
-        let flow = Flow::default();
+        let flow = Flow::new(&Total::default());
         let old = flow.take(Lane::CatchUp, 10 * WINDOW_MAX).await;
         assert!(flow.take(Lane::CatchUp, 1).now_or_never().is_none());
         let _live = flow.take(Lane::Live, WINDOW_MAX).now_or_never().expect("its lane is free");
         assert!(flow.take(Lane::Live, 1).now_or_never().is_none());
         drop(old);
         assert!(flow.take(Lane::CatchUp, 1).now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn many_nodes_share_a_limit_but_each_keeps_the_smallest_window() {
+        let total = Total::default();
+        let flow = Flow::new(&total);
+        let to_others = Flow::new(&total).take(Lane::Live, TOTAL_MAX).await;
+        let _first = flow.take(Lane::Live, WINDOW_MIN).now_or_never().expect("it is not held up");
+        assert!(flow.take(Lane::Live, 1).now_or_never().is_none());
+        drop(to_others);
+        assert!(flow.take(Lane::Live, 1).now_or_never().is_some());
     }
 }

@@ -37,6 +37,9 @@ use crate::node::{
 /// shortens this. The leader still keeps the log for a follower that makes progress.
 const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
+/// How long the next chunk of a snapshot may take. A sender whose disk hangs must not keep its turn.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Where in the data directory snapshots are received.
 const SPOOL_DIRECTORY: &str = "snapshots";
 
@@ -125,8 +128,13 @@ impl Node {
         if group != GroupId::CATALOG && is_damage_in_the_way(self, group).await {
             return Err(io::Error::other("the item store is damaged"));
         }
+        let is_for_balance = self
+            .catalog()
+            .partitions
+            .get(&group)
+            .is_some_and(|partition| partition.is_incoming_for_balance(self.id()));
         // The catalog is small, and a new node needs it first.
-        let turn = (group != GroupId::CATALOG).then(|| shared.peers.snapshot_turn(from));
+        let turn = (group != GroupId::CATALOG).then(|| shared.peers.snapshot_turn(from, is_for_balance));
         let _turn = OptionFuture::from(turn).await.transpose().map_err(io::Error::other)?;
         let directory = shared.data.join(SPOOL_DIRECTORY);
         let Environment { files, encryption, random, .. } = &shared.environment;
@@ -137,10 +145,10 @@ impl Node {
         let mut receive = SnapshotReceiver::new(files.clone(), path, sealer)?;
         let mut client = shared.peers.client(from).map_err(io::Error::other)?;
         let request = PullSnapshotRequest { group: group.0 };
-        let mut chunks = client.pull_snapshot(request).await.map_err(io::Error::other)?.into_inner();
+        let mut chunks = in_time(client.pull_snapshot(request)).await?.into_inner();
         let is_move = self.catalog().partitions.get(&group).is_some_and(|it| it.is_incoming(self.id()));
         let is_throttled = is_move || shared.lost.contains(group);
-        while let Some(chunk) = chunks.message().await.map_err(io::Error::other)? {
+        while let Some(chunk) = in_time(chunks.message()).await? {
             if is_throttled {
                 shared.throttle.admit(chunk.items.iter().map(|it| it.key.len() + it.value.len()).sum()).await;
             }
@@ -154,6 +162,11 @@ impl Node {
         }
         receive.finish()
     }
+}
+
+/// Waits for the next step of a snapshot's transfer.
+async fn in_time<T>(step: impl Future<Output = Result<T, Status>>) -> io::Result<T> {
+    tokio::time::timeout(CHUNK_TIMEOUT, step).await?.map_err(io::Error::other)
 }
 
 /// Approximate limit for the items in a page, bytes.
