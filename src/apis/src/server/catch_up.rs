@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use watertable_core::{
-    catalog::Partition,
+    catalog::{Catalog, Partition},
     model::id::{GroupId, NodeId},
 };
-use watertable_engine::node::{Node, ReplicaView};
+use watertable_engine::node::{Node, ReplicaView, Role};
 
 /// Under load, every follower has this many entries left to apply.
 const UNAPPLIED_MAX: u64 = 100;
@@ -44,8 +44,7 @@ impl CatchUp {
         }
         // No partition depends on a replica that is coming here only for balance.
         let is_needed = |partition: &Partition| {
-            let is_balancing = partition.placement.moving.as_ref().is_some_and(|it| it.reason.is_balancing());
-            partition.replicas.contains(&node.id()) && !(is_balancing && partition.is_incoming(node.id()))
+            partition.replicas.contains(&node.id()) && !partition.is_incoming_for_balance(node.id())
         };
         let belongs_here =
             |group| group == GroupId::CATALOG || catalog.partitions.get(&group).is_some_and(is_needed);
@@ -60,7 +59,9 @@ impl CatchUp {
         for (group, views) in views {
             let others = views.iter().filter(|(holder, _)| *holder != node.id());
             elsewhere.extend(others.map(|(_, view)| (group, view.applied_index)).max());
-            own.extend(progress_of(node.id(), &views).map(|progress| (group, progress)));
+            if has_leader(&views) || !takes_writes(&catalog, group) {
+                own.extend(progress_of(node.id(), &views).map(|progress| (group, progress)));
+            }
         }
         self.is_done = self.compare(&own, &elsewhere);
         self.is_done
@@ -78,6 +79,20 @@ impl CatchUp {
     }
 }
 
+/// The groups of split partitions and deleted tables may rest without a leader.
+fn takes_writes(catalog: &Catalog, group: GroupId) -> bool {
+    let Some(partition) = catalog.partitions.get(&group) else { return group == GroupId::CATALOG };
+    let is_of_live_table =
+        catalog.tables.get(&partition.table).is_some_and(|table| table.deleted_ms.is_none());
+    is_of_live_table && !partition.is_split()
+}
+
+/// Whether a group has a leader in its newest term, by the views of all its replicas.
+fn has_leader(views: &[(NodeId, &ReplicaView)]) -> bool {
+    let newest_term = views.iter().map(|(_, view)| view.term).max();
+    views.iter().any(|(_, view)| view.role == Role::Leader && Some(view.term) == newest_term)
+}
+
 /// How far a node's replica has come, by the views of all replicas of its group. An entry counts once its leader knows that the
 /// replica has it: only then can it be part of a majority.
 fn progress_of(node: NodeId, views: &[(NodeId, &ReplicaView)]) -> Option<Progress> {
@@ -91,8 +106,6 @@ fn progress_of(node: NodeId, views: &[(NodeId, &ReplicaView)]) -> Option<Progres
 
 #[cfg(test)]
 mod tests {
-    use watertable_engine::node::Role;
-
     use super::*;
 
     #[test]
@@ -114,7 +127,11 @@ mod tests {
         let logged = |other| progress_of(me, &[(NodeId(1), &other), (me, &view(2, &[]))]).unwrap().logged;
         assert_eq!(logged(view(2, &[(me, 20)])), 20);
         assert_eq!(logged(view(2, &[(me, 50)])), 50);
-        assert_eq!(logged(view(1, &[(me, 20)])), 50, "that leader is deposed");
+
+        let is_led = |other| has_leader(&[(NodeId(1), &other), (me, &view(2, &[]))]);
+        assert!(is_led(view(2, &[(me, 50)])));
+        assert!(!is_led(view(2, &[])));
+        assert!(!is_led(view(1, &[(me, 50)])), "that leader is deposed");
     }
 
     #[test]
