@@ -13,13 +13,25 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 30_000);
 
 pub(super) struct InFlight {
     batch: OutgoingBatch,
+    bytes: usize,
     /// When to send the batch again. `None`: the program is working on it.
     retry_at: Option<Instant>,
 }
 
 impl InFlight {
     pub(super) fn new(batch: OutgoingBatch) -> Self {
-        Self { batch, retry_at: None }
+        let bytes = batch.records.iter().map(|record| record.size_bytes).sum();
+        Self { batch, bytes, retry_at: None }
+    }
+
+    /// About the bytes of its records.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether it has ever been given back. It may then stay for any time.
+    pub(super) fn has_failed(&self) -> bool {
+        self.retry_at.is_some() || self.batch.attempt > 1
     }
 
     pub(super) fn retry_at(&self) -> Option<Instant> {

@@ -36,7 +36,7 @@ use super::{
     position::TablePosition,
     replacement::Succession,
     resolved::{ResolvedTime, ResolvedTimes},
-    turns::Turns,
+    turns::{Turns, batch_bytes_max},
 };
 use crate::feeds::{
     Error, Feeds, check_interval, is_at_risk,
@@ -484,13 +484,14 @@ impl Member {
         }
     }
 
-    /// Charges the large pages to the node. If its memory is used up, sheds those that the program cannot take now. Returns whether
-    /// it is still used up.
+    /// Charges the large pages and batches to the node. If its memory is used up, sheds the pages that the program cannot take now.
+    /// Returns whether it is still used up.
     fn settle_memory(&mut self) -> bool {
         let memory = self.feeds.node.response_memory();
         let is_tight = memory.is_exhausted();
         let has_demand = self.demand.wants_records();
-        let mut bytes = 0;
+        let kept = self.owned.values().map(OwnedShard::kept_bytes);
+        let mut bytes: usize = kept.filter(|bytes| *bytes >= SMALL_PAGE_BYTES).sum();
         for owned in self.owned.values_mut().filter(|owned| owned.held_bytes() >= SMALL_PAGE_BYTES) {
             if is_tight && owned.may_shed() && (!has_demand || owned.is_blocked()) {
                 owned.shed();
@@ -601,9 +602,12 @@ impl Member {
         self.last_served = Some(shard);
         self.last_batch += 1;
         let now_ms = self.feeds.node.now_ms();
+        let is_sequential = self.options.delivery == Delivery::Sequential;
+        let memory = self.feeds.node.response_memory();
+        let bytes_max = if is_sequential { batch_bytes_max(self.owned.values(), memory) } else { usize::MAX };
         let owned = self.owned.get_mut(&shard)?;
         let OutgoingBatch { records, is_copy, copy_ends, has_gap, was_recovered, attempt } =
-            owned.send(self.last_batch, self.demand.credit())?;
+            owned.send(self.last_batch, self.demand.credit(), bytes_max)?;
         self.demand.on_sent(records.len());
         self.was_resolved_last = false;
         if is_copy {
@@ -626,7 +630,6 @@ impl Member {
             attempt,
             records,
         };
-        let is_sequential = self.options.delivery == Delivery::Sequential;
         let has_acknowledgement = self.options.transactions && (is_sequential || !batch.records.is_empty());
         let acknowledgement = has_acknowledgement.then(|| {
             let to = Checkpoint { number: self.last_batch, ..encode_checkpoint(owned.epoch, &owned.sent) };

@@ -115,6 +115,16 @@ struct BufferedPage {
 }
 
 impl BufferedPage {
+    /// How many of its first records have at most so many bytes. The very first always counts.
+    fn count_within(&self, bytes_max: usize) -> usize {
+        let mut bytes = 0;
+        let excess = self.records.iter().position(|(_, record)| {
+            bytes += record.size_bytes;
+            bytes > bytes_max
+        });
+        excess.map_or(self.records.len(), |index| index.max(1))
+    }
+
     /// Whether later changes may be added to it.
     fn has_room(&self, records_max: usize) -> bool {
         let bytes = || self.records.iter().map(|(_, record)| record.size_bytes).sum::<usize>();
@@ -271,6 +281,16 @@ impl OwnedShard {
         self.held_bytes
     }
 
+    /// About the bytes that were sent, and are kept for another attempt.
+    pub(crate) fn kept_bytes(&self) -> usize {
+        self.in_flight.as_ref().map_or(0, InFlight::bytes)
+    }
+
+    /// Whether the program has given back the batch that it has not acknowledged.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(InFlight::has_failed)
+    }
+
     fn count_held_bytes(&mut self) {
         let records = self.page.iter().flat_map(|page| &page.records);
         let of_records: usize = records.map(|(_, record)| record.size_bytes).sum();
@@ -371,7 +391,8 @@ impl OwnedShard {
 
     /// Returns whether it has a turn now.
     fn keep_or_take_turn(&mut self, turns: &mut Turns) -> bool {
-        let has_turn = self.has_turn(turns.now) || turns.take(self.is_blocked());
+        let may_read_ahead = !self.is_failing();
+        let has_turn = may_read_ahead && (self.has_turn(turns.now) || turns.take(self.is_blocked()));
         self.turn_since = has_turn.then_some(turns.now);
         has_turn
     }
@@ -550,8 +571,8 @@ impl OwnedShard {
         }
     }
 
-    /// Takes the next batch, with at most `credit` records.
-    pub(crate) fn send(&mut self, number: u64, credit: u64) -> Option<OutgoingBatch> {
+    /// Takes the next batch, with at most `credit` records. Only its first record may exceed `bytes_max`.
+    pub(crate) fn send(&mut self, number: u64, credit: u64, bytes_max: usize) -> Option<OutgoingBatch> {
         if let Some(in_flight) = &mut self.in_flight {
             assert_eq!(
                 self.unacknowledged.len(),
@@ -563,7 +584,7 @@ impl OwnedShard {
             return Some(in_flight.resend());
         }
         let mut page = self.page.take()?;
-        let fits = usize::try_from(credit).unwrap_or(usize::MAX).min(page.records.len());
+        let fits = usize::try_from(credit).unwrap_or(usize::MAX).min(page.count_within(bytes_max));
         let rest = page.records.split_off(fits);
         let position = match (rest.is_empty(), page.records.back()) {
             (true, _) | (false, None) => page.end.clone(),
@@ -619,6 +640,9 @@ impl OwnedShard {
         let is_current = self.unacknowledged.back().is_some_and(|(last, _)| *last == number);
         if let Some(in_flight) = self.in_flight.as_mut().filter(|_| is_current) {
             in_flight.give_back(now);
+        }
+        if self.is_failing() && self.held_bytes >= SMALL_PAGE_BYTES && self.may_shed() {
+            self.shed();
         }
     }
 

@@ -83,7 +83,8 @@ impl FakePartition {
             }
             ReadRequest::Changes(PageRequest { cursor, records_max, .. }) => {
                 let from = cursor.unwrap_or(Cursor { index: 2, ordinal: 0 });
-                let later = self.log.iter().filter(|change| change.index >= from.index);
+                let later =
+                    self.log.iter().filter(|change| Cursor { index: change.index, ordinal: 0 } >= from);
                 let changes: Vec<_> = later.take(records_max).cloned().collect();
                 let next = changes.last().map_or(from.index.max(self.last() + 1), |last| last.index + 1);
                 ReadResponse::Changes(Ok(Page {
@@ -237,7 +238,7 @@ impl Program {
             return None;
         }
         self.last += 1;
-        self.owned.send(self.last, credit)
+        self.owned.send(self.last, credit, usize::MAX)
     }
 
     fn step(&mut self, partition: &FakePartition, credit: u64) {
@@ -282,6 +283,7 @@ enum Event {
     Read(u64),
     Acknowledge,
     GiveBack,
+    Shed,
     PassOn,
 }
 
@@ -292,6 +294,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (1..4_u64).prop_map(Event::Read),
         1 => Just(Event::Acknowledge),
         1 => Just(Event::GiveBack),
+        1 => Just(Event::Shed),
         1 => Just(Event::PassOn),
     ]
 }
@@ -315,6 +318,8 @@ proptest! {
                 Event::Acknowledge => program.owned.acknowledge(program.last),
                 Event::Read(credit) => program.read(&partition, credit),
                 Event::GiveBack => program.owned.give_back(program.last, Instant::now()),
+                Event::Shed if program.owned.may_shed() => program.owned.shed(),
+                Event::Shed => {}
                 Event::PassOn => {
                     epoch += 1;
                     program.hand_over(epoch);
@@ -406,6 +411,67 @@ fn a_shard_stays_with_a_running_handler_beyond_the_deadline() {
     sequential.give_back(1, now);
     assert!(sequential.is_release_due(now));
     assert!(!sequential.is_ready(10, now + Duration::from_secs(60)), "the next owner retries the batch");
+}
+
+/// A sequential member that is behind by several large pages.
+fn behind() -> (Program, FakePartition) {
+    let mut partition = FakePartition::default();
+    (0..3000).for_each(|number| partition.write(number as u8, true));
+    (stream_reader(Delivery::Sequential), partition)
+}
+
+fn read_page(program: &mut Program, partition: &FakePartition) {
+    program.read(partition, 1000);
+    program.finish_read();
+}
+
+#[test]
+fn a_failing_shard_holds_only_its_batch() {
+    let (mut program, partition) = behind();
+    read_page(&mut program, &partition);
+    let first = program.owned.send(1, 1000, 100).expect("there are records");
+    assert!((1..=100).contains(&program.owned.kept_bytes()));
+    assert!(program.owned.held_bytes() >= SMALL_PAGE_BYTES, "the rest of the page");
+
+    program.owned.give_back(1, Instant::now());
+    read_page(&mut program, &partition);
+    assert_eq!(program.owned.held_bytes(), 0);
+    assert_eq!(program.owned.send(2, 1000, 1).expect("it comes again").records, first.records);
+
+    program.owned.acknowledge(2);
+    read_page(&mut program, &partition);
+    let next = program.owned.send(3, 1000, 1).expect("a record may exceed the limit");
+    let following = &partition.log[first.records.len()];
+    assert_eq!(next.records.iter().map(|record| &record.new_image).collect::<Vec<_>>(), [&following.new]);
+}
+
+#[test]
+fn batches_are_small_while_several_pages_have_failed_or_memory_is_short() {
+    let (mut program, partition) = behind();
+    read_page(&mut program, &partition);
+    program.pull(1000).expect("there are records");
+    let count = 5 * PAGE_BYTES / program.owned.kept_bytes();
+    let memory = crate::node::ResponseMemory::new(100);
+    let is_small =
+        |owned, count| turns::batch_bytes_max(std::iter::repeat_n(owned, count), &memory) < usize::MAX;
+    let mut failing = behind().0;
+    read_page(&mut failing, &partition);
+    failing.pull(1000).expect("there are records");
+    failing.owned.give_back(1, Instant::now());
+
+    assert!(!is_small(&program.owned, count) && !is_small(&failing.owned, 1));
+    assert!(is_small(&failing.owned, count));
+    let _others = memory.charge(50);
+    assert!(is_small(&program.owned, 1));
+}
+
+#[test]
+fn records_that_the_filter_drops_are_not_held() {
+    let (mut program, partition) = behind();
+    let pattern = r#"{"dynamodb": {"Keys": {"id": {"S": ["1"]}}}}"#;
+    program.options.filter = Filter::parse(&[pattern.to_owned()]).expect("valid");
+    read_page(&mut program, &partition);
+    assert!((1..SMALL_PAGE_BYTES).contains(&program.owned.held_bytes()));
 }
 
 fn all_turns() -> Turns {

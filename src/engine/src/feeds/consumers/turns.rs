@@ -10,11 +10,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::owned::OwnedShard;
-use crate::node::ResponseMemory;
+use crate::node::{PAGE_BYTES, ResponseMemory, SMALL_PAGE_BYTES};
 
 const TURNS: usize = 4;
 /// A read that takes longer lets the next one begin: a shard that is out of reach must not hold up the others.
 pub(super) const READ_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The most bytes of a sequential member's next batch. Such a batch is kept until it is acknowledged, so it is small while several
+/// pages are kept that have failed, or memory is short. A handler that always fails then holds little of each further shard.
+pub(super) fn batch_bytes_max<'a>(
+    shards: impl Iterator<Item = &'a OwnedShard>,
+    memory: &ResponseMemory,
+) -> usize {
+    let failed_bytes: usize = shards.filter(|shard| shard.is_failing()).map(OwnedShard::kept_bytes).sum();
+    if failed_bytes < TURNS * PAGE_BYTES && memory.is_ample() { usize::MAX } else { SMALL_PAGE_BYTES - 1 }
+}
 
 /// The turns of a member that are free at one moment.
 pub(crate) struct Turns {
