@@ -345,6 +345,7 @@ async fn handle(
     let waited = arrived.elapsed();
     let timeout = deadline::of_request(&head.headers);
     let is_of_health = is_of_health(path);
+    let reset = responses::reset_for(path);
     guest.has_work.fetch_or(!is_of_health, Ordering::Relaxed);
     let names_nodes = is_call && discovery::is_requested(&head.headers);
     let is_http_1 = head.version != Version::HTTP_2;
@@ -395,7 +396,7 @@ async fn handle(
     }
     Ok(response.map(|body| {
         // What goes to another node has a flow control of its own, and must not be cut off.
-        let body = if is_node { Either::Left(body) } else { Either::Right(port.responses.body(body)) };
+        let body = if is_node { Either::Left(body) } else { Either::Right(port.responses.body(body, reset)) };
         ResponseBody { body, _busy: busy }
     }))
 }

@@ -1,7 +1,7 @@
 //! Responses on their way to clients. What a client has not taken counts against the node's [`ResponseMemory`].
 //!
 //! While that is used up, large reads wait. So that clients which take nothing cannot hold up the others, their responses are then
-//! *cut off*: they end with an error, as if the connection had broken. A reader of a stream resumes at its position when it is ready.
+//! *cut off*, as if the connection had broken. A reader of a stream is told that it is throttled, and resumes when it is ready.
 //!
 //! The connection gets a large message in copied slices. So it holds little of a response, and each slice shows progress.
 
@@ -18,6 +18,7 @@ use std::{
 
 use axum::body::{Body, Bytes, HttpBody};
 use bytes::Buf;
+use h2::Reason;
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -30,6 +31,9 @@ const STALL_TIME: Duration = Duration::from_secs(3);
 const URGENT_STALL_TIME: Duration = Duration::from_millis(500);
 /// How often stalled clients are looked for while the memory is used up.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The calls that read a stream for any length of time.
+const READERS: [&str; 2] = ["/watertable.v1.Streams/Subscribe", "/watertable.v1.Consumers/Consume"];
 
 type Polled = Poll<Option<Result<Frame<Bytes>, axum::Error>>>;
 
@@ -46,6 +50,8 @@ pub(super) struct ResponseBody {
     /// Empty once it is tracked.
     body: Body,
     has_had_data: bool,
+    /// What it ends with if it is cut off.
+    reset: Reason,
     tracked: Option<Arc<Tracked>>,
 }
 
@@ -64,13 +70,19 @@ struct Unsent {
     taken_at: Option<Instant>,
 }
 
+/// How the response to a request ends if it is cut off. gRPC's libraries report the first as `RESOURCE_EXHAUSTED`. For any other call,
+/// that code would mean that nothing has happened.
+pub(super) fn reset_for(path: &str) -> Reason {
+    if READERS.contains(&path) { Reason::ENHANCE_YOUR_CALM } else { Reason::INTERNAL_ERROR }
+}
+
 impl Responses {
     pub(super) fn new(memory: ResponseMemory) -> Arc<Self> {
         Arc::new(Self { memory, last_id: AtomicU64::new(0), tracked: Mutex::default() })
     }
 
-    pub(super) fn body(self: &Arc<Self>, body: Body) -> ResponseBody {
-        ResponseBody { responses: self.clone(), body, has_had_data: false, tracked: None }
+    pub(super) fn body(self: &Arc<Self>, body: Body, reset: Reason) -> ResponseBody {
+        ResponseBody { responses: self.clone(), body, has_had_data: false, reset, tracked: None }
     }
 
     /// Makes room whenever the memory is used up. Never returns.
@@ -168,7 +180,7 @@ impl HttpBody for ResponseBody {
         let Some(tracked) = &self.tracked else { return self.poll_untracked(context) };
         match &mut *tracked.unsent.lock() {
             Some(unsent) => unsent.poll_frame(context),
-            None => Poll::Ready(Some(Err(axum::Error::new("the client has not taken the response in time")))),
+            None => Poll::Ready(Some(Err(axum::Error::new(h2::Error::from(self.reset))))),
         }
     }
 
@@ -210,7 +222,7 @@ mod tests {
 
     /// A response of which the client has taken one slice.
     async fn begun(responses: &Arc<Responses>) -> ResponseBody {
-        let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]));
+        let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]), Reason::INTERNAL_ERROR);
         body.frame().await.unwrap().unwrap();
         body
     }
@@ -249,5 +261,22 @@ mod tests {
         slow.frame().await.unwrap().expect("it makes progress");
         tokio::time::sleep(URGENT_STALL_TIME + 2 * CHECK_INTERVAL).await;
         assert!(slow.frame().await.unwrap().is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_reader_of_a_stream_is_told_that_it_is_throttled() {
+        let responses = Responses::new(ResponseMemory::new(1));
+        let _cutting = cutting_off(&responses);
+        let calls = [
+            ("/watertable.v1.Streams/Subscribe", Reason::ENHANCE_YOUR_CALM),
+            ("/watertable.v1.Items/PutItem", Reason::INTERNAL_ERROR),
+        ];
+        for (path, reason) in calls {
+            let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]), reset_for(path));
+            body.frame().await.unwrap().unwrap();
+            tokio::time::sleep(STALL_TIME).await;
+            let error = body.frame().await.unwrap().unwrap_err().into_inner();
+            assert_eq!(error.downcast::<h2::Error>().unwrap().reason(), Some(reason));
+        }
     }
 }
