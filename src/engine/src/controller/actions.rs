@@ -188,6 +188,7 @@ impl GroupTracker {
             && !is_out_of_space
             && has_space(to)
             && view.impairments.can_lead(to, status)
+            && !view.impairments.catching_up.contains(&to)
             && matched(to) >= view.published_index
             && !status.backlogged.contains(&to)
             && !status.damaged.contains(&to)
@@ -300,6 +301,24 @@ mod tests {
         assert_eq!(action(&[1, 2], &[1, 2, 3]), Some(handover));
         assert_eq!(action(&[1, 2, 3], &[1, 2, 3]), Some(Action::Sleep));
         assert_eq!(action(&[2], &[2, 1, 3]), Some(Action::Sleep));
+    }
+
+    #[test]
+    fn a_node_gets_no_leadership_while_it_catches_up_in_other_groups() {
+        let (status, replicas) = (caught_up(), [2, 1, 3].map(NodeId));
+        let action = |catching_up: &[u64]| {
+            let impairments = Impairments { catching_up: nodes(catching_up), ..Impairments::default() };
+            let view = GroupView { impairments: &impairments, ..view_of(&status, &replicas) };
+            let start = Instant::now();
+            let mut tracker = GroupTracker::new(start);
+            tracker.next_action(&view, start);
+            tracker.next_action(&view, start + 2 * REBALANCE_DELAY)
+        };
+        assert_eq!(
+            action(&[3]),
+            Some(Action::TransferLeader { to: NodeId(2), reason: TransferReason::Rebalance })
+        );
+        assert_eq!(action(&[2]), Some(Action::Sleep));
     }
 
     #[test]

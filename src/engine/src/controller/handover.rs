@@ -20,12 +20,18 @@ pub(super) struct Impairments {
     pub cut_off: BTreeSet<NodeId>,
     /// Pairs of other nodes of which the first does not reach the second.
     pub unlinked: BTreeSet<(NodeId, NodeId)>,
+    /// The nodes to which this one is sending a backlog. They would be slow leaders, also of groups that have none.
+    pub catching_up: BTreeSet<NodeId>,
 }
 
 impl Impairments {
     #[cfg(test)]
-    pub(super) const NONE: &Self =
-        &Self { stalled: BTreeSet::new(), cut_off: BTreeSet::new(), unlinked: BTreeSet::new() };
+    pub(super) const NONE: &Self = &Self {
+        stalled: BTreeSet::new(),
+        cut_off: BTreeSet::new(),
+        unlinked: BTreeSet::new(),
+        catching_up: BTreeSet::new(),
+    };
 
     pub(super) fn of(node: &Node) -> Self {
         let peers = node.peers();
@@ -38,6 +44,7 @@ impl Impairments {
             stalled: up.iter().copied().filter(|it| peers.is_stalled(*it)).collect(),
             cut_off: peers.cut_off(),
             unlinked: up.iter().flat_map(unlinked).collect(),
+            catching_up: up.iter().copied().filter(|other| peers.has_backlog(*other)).collect(),
         }
     }
 

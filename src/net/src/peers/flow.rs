@@ -83,6 +83,11 @@ impl Flow {
         Self { live: Gate::new(None, total.clone()), catch_up: Gate::new(Some(window), total.clone()) }
     }
 
+    /// Whether old entries fill the way to the node now.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.catch_up.state.lock().in_flight >= WINDOW_MIN
+    }
+
     /// Waits until the lane's window has room. The last sender may exceed it, so any size can pass.
     pub(super) async fn take(&self, lane: Lane, bytes: usize) -> Credit {
         let gate = match lane {
@@ -217,8 +222,9 @@ mod tests {
         let old = flow.take(Lane::CatchUp, 10 * WINDOW_MAX).await;
         assert!(flow.take(Lane::CatchUp, 1).now_or_never().is_none());
         let _live = flow.take(Lane::Live, WINDOW_MAX).now_or_never().expect("its lane is free");
-        assert!(flow.take(Lane::Live, 1).now_or_never().is_none());
+        assert!(flow.take(Lane::Live, 1).now_or_never().is_none() && flow.has_backlog());
         drop(old);
+        assert!(!flow.has_backlog());
         assert!(flow.take(Lane::CatchUp, 1).now_or_never().is_some());
     }
 

@@ -82,6 +82,11 @@ impl Peers {
         Ok(self.peer(node)?.flow.take(lane, bytes).await)
     }
 
+    /// Whether this node is sending a backlog to another. All other messages to that node then wait in the link's queue.
+    pub fn has_backlog(&self, node: NodeId) -> bool {
+        self.peer(node).is_ok_and(|peer| peer.flow.has_backlog())
+    }
+
     /// Like [`request`](Self::request), for a message with entries. Its time counts from its arrival. On a slow link, the way there
     /// may take any time, and sending it again would only add to the queue. A connection that carries nothing is closed.
     pub fn request_with_credit(
