@@ -1,7 +1,9 @@
 """A sink that has worked outlasts refusals and limits, also those of a proxy."""
 
+import psycopg
 import pytest
 from conftest import Table, numbered, problem_with
+from harness.destinations import PASSWORD
 from harness.gateway import NO_ROUTE, Gateway
 from harness.nodes import until
 
@@ -22,16 +24,32 @@ def test_a_database_that_admits_nobody_for_a_while_is_waited_for(node, postgres,
     node.run("sink", "verify", table, "--to", url)
 
 
-def test_a_limit_on_the_time_of_transactions_does_not_apply(node, postgres):
-    if not postgres.sql("SELECT 1 FROM pg_settings WHERE name = 'transaction_timeout'"):
+def test_a_right_that_is_taken_away_for_a_while_is_waited_for(node, postgres, start):
+    table = Table(node, *numbered(3))
+    postgres.sql(f"CREATE USER {table} PASSWORD '{PASSWORD}'")
+    postgres.sql(f"CREATE DATABASE {table} OWNER {table}")
+    url = f"postgres://{table}:{PASSWORD}@127.0.0.1:{postgres.port}/{table}"
+    sink = start([node], table, "--to", url)
+    sink.reaches("FOLLOWING")
+    with psycopg.connect(url, autocommit=True, gssencmode="disable") as connection:
+        connection.execute(f"REVOKE ALL ON {table} FROM {table}")
+        table.put({"id": "later"})
+        problem_with(sink, "permission denied")
+        connection.execute(f"GRANT ALL ON {table} TO {table}")
+        until("the change arrives", lambda: connection.execute(f"SELECT FROM {table}").rowcount == 4)
+
+
+@pytest.mark.parametrize("setting", ["transaction_timeout", "statement_timeout"])
+def test_a_limit_on_time_does_not_apply(node, postgres, setting):
+    if not postgres.sql(f"SELECT 1 FROM pg_settings WHERE name = '{setting}'"):
         pytest.skip("PostgreSQL has this setting since version 17")
     table = Table(node, *numbered(3))
     table.sink(postgres)
-    postgres.sql(f"ALTER TABLE {table} ADD COLUMN time_limit text DEFAULT current_setting('transaction_timeout')")
+    postgres.sql(f"ALTER TABLE {table} ADD COLUMN time_limit text DEFAULT current_setting('{setting}')")
     table.put({"id": "later"})
-    postgres.sql("ALTER ROLE sink SET transaction_timeout = '1h'")
+    postgres.sql(f"ALTER ROLE sink SET {setting} = '1h'")
     table.sink(postgres)
-    postgres.sql("ALTER ROLE sink RESET transaction_timeout")
+    postgres.sql(f"ALTER ROLE sink RESET {setting}")
     assert postgres.sql(f"SELECT time_limit FROM {table} WHERE id = 'later'") == [("0",)]
 
 

@@ -38,8 +38,8 @@ use crate::{
 /// Has the server end the session of a process that hangs, so that its locks are free. A transaction that works has no limit: a copy
 /// or a backlog would begin again for ever. The second setting is of version 14, and the third of 17.
 const SET_TIMEOUTS: &str = "SELECT set_config(name, time, false) FROM pg_settings JOIN (VALUES \
-    ('idle_in_transaction_session_timeout', '10s'), ('idle_session_timeout', '10s'), ('transaction_timeout', '0') \
-    ) AS wanted (name, time) USING (name)";
+    ('idle_in_transaction_session_timeout', '10s'), ('idle_session_timeout', '10s'), ('transaction_timeout', '0'), \
+    ('statement_timeout', '0')) AS wanted (name, time) USING (name)";
 
 pub(super) struct Postgres<'a> {
     connection: Connection,

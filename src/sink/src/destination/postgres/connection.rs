@@ -162,8 +162,9 @@ impl From<tokio_postgres::Error> for Error {
             text += ". Channel binding needs TLS, and a server's certificate that is not signed by ECDSA with SHA-512";
         }
         // The server ends a session that it does not admit: for its password, its rights, or the state of its database.
-        let is_denied =
+        let is_shut_out =
             error.as_db_error().is_some_and(|said| said.parsed_severity() == Some(Severity::Fatal));
+        let is_denied = is_shut_out || error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE);
         match (passes, is_denied) {
             (true, _) => Self::Unavailable(text),
             (false, true) => Self::Denied(text),
