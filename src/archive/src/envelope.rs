@@ -113,6 +113,9 @@ impl Codec {
     fn unwrap(&self, path: &str, object: &[u8]) -> Result<Bytes, Error> {
         let damaged = |why: &str| Error::Damaged(path.to_owned(), why.to_owned());
         let unfit = |why: &str| Error::Key(path.to_owned(), why.to_owned());
+        if is_web_page(object) {
+            return Err(Error::Unavailable(format!("a web page came in place of {path}, as from a proxy")));
+        }
         let whole = object
             .split_last_chunk()
             .filter(|(rest, _)| rest.len() >= HEADER_BYTES && rest.starts_with(MAGIC));
@@ -189,6 +192,13 @@ impl Objects for Wrapped {
     }
 }
 
+/// A proxy may send one with the status 200 while the store behind it is away. That says nothing about the object.
+fn is_web_page(object: &[u8]) -> bool {
+    let text = object.trim_ascii_start();
+    let begins_with = |tag: &[u8]| text.get(..tag.len()).is_some_and(|start| start.eq_ignore_ascii_case(tag));
+    begins_with(b"<!doctype html") || begins_with(b"<html")
+}
+
 #[cfg(test)]
 mod tests {
     use watertable_encryption::MasterKey;
@@ -214,6 +224,13 @@ mod tests {
                 assert!(matches!(codec.unwrap("a/b", &changed), Err(Error::Damaged(..))), "byte {at}");
                 assert!(matches!(codec.unwrap("a/b", &object[..at]), Err(Error::Damaged(..))), "{at} bytes");
             }
+        }
+    }
+
+    #[test]
+    fn the_page_of_a_proxy_is_an_outage() {
+        for page in ["<html>maintenance</html>", "\n<!DOCTYPE html>"] {
+            assert!(matches!(codec(None, &[]).unwrap("a/b", page.as_bytes()), Err(Error::Unavailable(_))));
         }
     }
 

@@ -17,7 +17,7 @@ use crate::node::{Error, Node};
 
 /// How often an object is asked for before it counts as missing or damaged: a store that has just started may not find it.
 const ATTEMPTS_MAX: u32 = 6;
-/// For how many intervals of the archive a bucket that is down is waited for, and any store that has begun to deny access. An
+/// For how many intervals of the archive a bucket that is down is waited for, and any store that has begun to refuse a job. An
 /// archive that is down is waited for without an end.
 const BUCKET_INTERVALS_MAX: u32 = 120;
 
@@ -37,13 +37,15 @@ impl<'a> Attempts<'a> {
         Self { bucket, has_worked, started: Instant::now(), lasting: 0 }
     }
 
+    /// Whether an error is a refusal that the job waits through.
+    fn awaits(&self, error: &objects::Error) -> bool {
+        self.has_worked && matches!(error, objects::Error::Denied(_) | objects::Error::Refused(_))
+    }
+
     /// Counts an attempt. Returns why the job fails, if it does.
     fn give_up(&mut self, error: &objects::Error, interval: Duration, now: Instant) -> Option<Failure> {
         let is_overdue = now > self.started + BUCKET_INTERVALS_MAX * interval;
         let (code, attempts_max) = match error {
-            objects::Error::Denied(_) if self.has_worked => {
-                return is_overdue.then(|| Failure::new(Failure::DENIED, error.to_string()));
-            }
             objects::Error::Unavailable(_) => {
                 let bucket = self.bucket.filter(|_| is_overdue)?;
                 return Some(Failure::internal(format!("bucket {bucket} stays unavailable: {error}")));
@@ -55,6 +57,9 @@ impl<'a> Attempts<'a> {
                 (Failure::INTERNAL, ATTEMPTS_MAX)
             }
         };
+        if self.awaits(error) {
+            return is_overdue.then(|| Failure::new(code, error.to_string()));
+        }
         self.lasting += 1;
         (self.lasting >= attempts_max).then(|| Failure::new(code, error.to_string()))
     }
@@ -144,8 +149,7 @@ impl<'a> Run<'a> {
             }
             return Err(failure);
         }
-        let is_denial_awaited = attempts.has_worked && matches!(error, objects::Error::Denied(_));
-        if is_denial_awaited || matches!(error, objects::Error::Unavailable(_)) {
+        if attempts.awaits(&error) || matches!(error, objects::Error::Unavailable(_)) {
             match attempts.bucket {
                 Some(bucket) => access.note_bucket_failure(bucket, &error),
                 None => access.note_failure(&error),
@@ -232,13 +236,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_store_that_has_worked_is_awaited_when_it_denies_access() {
+    async fn a_store_that_has_worked_is_awaited_when_it_refuses() {
         let second = Duration::from_secs(1);
-        let denied = objects::Error::Denied(String::new());
-        let seconds_until_failure = |has_worked| {
-            let mut attempts = Attempts::new(None, has_worked);
-            (0..10_000).find(|at| attempts.give_up(&denied, second, Instant::now() + *at * second).is_some())
-        };
-        assert_eq!([false, true].map(seconds_until_failure), [Some(1), Some(121)]);
+        for error in [objects::Error::Denied(String::new()), objects::Error::Refused(String::new())] {
+            let seconds_until_failure = |has_worked| {
+                let mut attempts = Attempts::new(None, has_worked);
+                (0..10_000)
+                    .find(|at| attempts.give_up(&error, second, Instant::now() + *at * second).is_some())
+            };
+            assert_eq!([false, true].map(seconds_until_failure), [Some(1), Some(121)]);
+        }
     }
 }
