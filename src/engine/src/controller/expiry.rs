@@ -31,6 +31,8 @@ const TICK: Duration = Duration::from_secs(1);
 const CLEANUP_TICKS: u64 = 60;
 /// How many expired items of a partition are deleted in one round: about as many as clients may write at a time.
 const DELETIONS_MAX: usize = 1000;
+/// A round ends earlier once its items have so many bytes: they are logged, and clients wait behind them.
+const ROUND_BYTES: usize = 1024 * 1024;
 /// How many partitions may have further rounds at the same time.
 const BEHIND_AT_ONCE: usize = 4;
 
@@ -106,9 +108,13 @@ async fn round(node: &Node, replica: Arc<Replica>, expiry: Expiry, from: Option<
     let group = replica.group.id();
     let report = |error: &Error| tracing::debug!(%error, %group, "could not delete expired items; retrying");
     let keys = first_keys(node, (from.unwrap_or(first), end)).await.inspect_err(report).ok()?;
-    let is_stuck = delete(node, &replica, &expiry, &keys).await.inspect_err(report).is_err();
-    let next = if is_stuck { keys.first() } else { keys.get(DELETIONS_MAX - 1) };
-    Some(Backlog { next: next?.clone(), replica, expiry, is_stuck })
+    let deleted = delete(node, &replica, &expiry, &keys).await.inspect_err(report);
+    let is_stuck = deleted.is_err();
+    let next = match deleted {
+        Ok(first_left) => first_left.or_else(|| keys.get(DELETIONS_MAX - 1).cloned()),
+        Err(_) => keys.first().cloned(),
+    };
+    Some(Backlog { next: next?, replica, expiry, is_stuck })
 }
 
 /// Deletes expired items of a partition. `clean`: the partitions without stale keys. `left`: what the last tick has left.
@@ -164,8 +170,13 @@ async fn first_keys(node: &Node, span: Span) -> Result<Vec<Bytes>, Error> {
     scan(node, span, DELETIONS_MAX, |key, _| Bytes::copy_from_slice(key)).await
 }
 
-/// Deletes the items that keys of the expiry space stand for.
-async fn delete(node: &Node, replica: &Replica, expiry: &Expiry, keys: &[Bytes]) -> Result<(), Error> {
+/// Deletes the items that keys of the expiry space stand for, up to [`ROUND_BYTES`]. Returns the first key that is left.
+async fn delete(
+    node: &Node,
+    replica: &Replica,
+    expiry: &Expiry,
+    keys: &[Bytes],
+) -> Result<Option<Bytes>, Error> {
     // The first child of a split has inherited the keys of its siblings' items.
     let is_own = |key: &Bytes| replica.ensure_in_range([&expired_item(replica.table, key)]).is_ok();
     let (due, foreign): (Vec<_>, Vec<_>) = keys.iter().cloned().partition(is_own);
@@ -174,13 +185,19 @@ async fn delete(node: &Node, replica: &Replica, expiry: &Expiry, keys: &[Bytes])
             .propose_control(Control::BackfillExpiry { added: Vec::new(), removed: foreign, progress: None })
             .await?;
     }
-    let writes = due.iter().filter_map(|key| deletion(node, replica.table, expiry, key).transpose());
     let catalog = node.catalog();
     let writer =
         catalog.tables.get(&replica.table).and_then(|table| table.writer(|| Writer::named(Writer::EXPIRY)));
-    let queued =
-        writes.map(|write| replica.write(Write { writer: writer.clone(), ..write? }, Instant::now()));
-    let queued = queued.collect::<Result<Vec<_>, _>>()?;
+    let mut due = due.into_iter();
+    let mut queued = Vec::new();
+    let mut bytes = 0;
+    while bytes < ROUND_BYTES
+        && let Some(key) = due.next()
+    {
+        let Some((write, item_bytes)) = deletion(node, replica.table, expiry, &key)? else { continue };
+        queued.push(replica.write(Write { writer: writer.clone(), ..write }, Instant::now())?);
+        bytes += item_bytes;
+    }
     for response in queued {
         match response.await {
             Ok(Ok(_) | Err(Error::ConditionFailed { .. })) => {}
@@ -188,16 +205,23 @@ async fn delete(node: &Node, replica: &Replica, expiry: &Expiry, keys: &[Bytes])
             Err(_) => return Err(Error::Unavailable("the replica dropped the deletion".to_owned())),
         }
     }
-    Ok(())
+    Ok(due.next())
 }
 
-/// The write that deletes an item, if it still has the time that it is due for.
-fn deletion(node: &Node, table: TableId, expiry: &Expiry, due: &[u8]) -> Result<Option<Write>, Error> {
+/// The write that deletes an item, if it still has the time that it is due for, and the item's bytes.
+fn deletion(
+    node: &Node,
+    table: TableId,
+    expiry: &Expiry,
+    due: &[u8],
+) -> Result<Option<(Write, usize)>, Error> {
     let key = expired_item(table, due);
     let item = get(&**node.items(), &key);
     let item = item.map_err(|error| Error::internal("an item could not be read", &error))?;
-    let write = item.map(|item| expiry.deletion(key, due, &item)).transpose();
-    Ok(write.map_err(|error| Error::internal("an item does not decode", &error))?.flatten())
+    let Some(item) = item else { return Ok(None) };
+    let write = expiry.deletion(key, due, &item);
+    let write = write.map_err(|error| Error::internal("an item does not decode", &error))?;
+    Ok(write.map(|write| (write, item.len())))
 }
 
 /// Removes stale keys from the expiry space. Returns whether there were none.
