@@ -170,6 +170,8 @@ pub(crate) struct OwnedShard {
     held_bytes: usize,
     /// Whether its next page is likely to be large.
     is_behind: bool,
+    /// Whether it has shed a page since its last batch. It then reads no large page ahead, or it might shed and read for ever.
+    has_shed: bool,
     /// When it got its turn, if it has one.
     turn_since: Option<Instant>,
     is_reading: bool,
@@ -238,6 +240,7 @@ impl OwnedShard {
             copied: None,
             held_bytes: 0,
             is_behind: true,
+            has_shed: false,
             turn_since: None,
             is_reading: false,
             is_stale: false,
@@ -270,6 +273,7 @@ impl OwnedShard {
         self.page = None;
         self.copied = None;
         self.held_bytes = 0;
+        self.has_shed = true;
         self.has_gap_after_page = false;
         self.is_drained = false;
         self.reader.seek(self.sent.clone());
@@ -391,8 +395,9 @@ impl OwnedShard {
 
     /// Returns whether it has a turn now.
     fn keep_or_take_turn(&mut self, turns: &mut Turns) -> bool {
-        let may_read_ahead = !self.is_failing();
-        let has_turn = may_read_ahead && (self.has_turn(turns.now) || turns.take(self.is_blocked()));
+        let is_ahead = self.is_blocked() || !turns.has_demand;
+        let must_wait = is_ahead && (self.has_shed || self.is_failing());
+        let has_turn = !must_wait && (self.has_turn(turns.now) || turns.take(self.is_blocked()));
         self.turn_since = has_turn.then_some(turns.now);
         has_turn
     }
@@ -584,6 +589,7 @@ impl OwnedShard {
             return Some(in_flight.resend());
         }
         let mut page = self.page.take()?;
+        self.has_shed = false;
         let fits = usize::try_from(credit).unwrap_or(usize::MAX).min(page.count_within(bytes_max));
         let rest = page.records.split_off(fits);
         let position = match (rest.is_empty(), page.records.back()) {

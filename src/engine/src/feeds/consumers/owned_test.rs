@@ -466,6 +466,17 @@ fn batches_are_small_while_several_pages_have_failed_or_memory_is_short() {
 }
 
 #[test]
+fn a_page_that_was_shed_is_read_again_only_when_it_can_be_sent() {
+    let (mut program, partition) = behind();
+    read_page(&mut program, &partition);
+    program.owned.shed();
+    let mut without_demand = all_turns();
+    without_demand.has_demand = false;
+    assert!(program.owned.next_read(1000, &mut without_demand).is_none());
+    assert!(program.owned.next_read(1000, &mut all_turns()).is_some());
+}
+
+#[test]
 fn records_that_the_filter_drops_are_not_held() {
     let (mut program, partition) = behind();
     let pattern = r#"{"dynamodb": {"Keys": {"id": {"S": ["1"]}}}}"#;

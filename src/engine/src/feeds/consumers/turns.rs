@@ -29,13 +29,14 @@ pub(super) fn batch_bytes_max<'a>(
 /// The turns of a member that are free at one moment.
 pub(crate) struct Turns {
     pub now: Instant,
+    /// Whether the program takes records now.
+    pub has_demand: bool,
     for_ready: usize,
     for_blocked: usize,
 }
 
 impl Turns {
-    /// `has_demand`: whether the program takes records now. Other pages are read ahead, which only an ample memory allows: they
-    /// are the first to be shed.
+    /// Without demand, pages are read ahead, which only an ample memory allows: they are the first to be shed.
     pub(super) fn free<'a>(
         shards: impl Iterator<Item = &'a OwnedShard>,
         memory: &ResponseMemory,
@@ -43,7 +44,7 @@ impl Turns {
     ) -> Self {
         let for_blocked = if memory.is_ample() { TURNS } else { 0 };
         let for_ready = if has_demand && !memory.is_exhausted() { TURNS } else { for_blocked };
-        let mut turns = Self { now: Instant::now(), for_ready, for_blocked };
+        let mut turns = Self { now: Instant::now(), has_demand, for_ready, for_blocked };
         for shard in shards {
             if shard.has_turn(turns.now) {
                 turns.take(shard.is_blocked());
