@@ -461,7 +461,10 @@ fn log_start(budget: MemoryBudget) {
     let cache_mib = budget.pools().cache >> 20;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), memory_limit_mib = limit_mib, cache_mib, "starting");
     if let Some(needed_mib) = budget.unmet_need().map(|bytes| bytes.div_ceil(1 << 20)) {
-        let advice = "Give it more, or leave out cache_mib, tail_mib and trigger_memory_mib";
+        let advice = match budget.cache.or(budget.tail).or(budget.triggers) {
+            Some(_) => "Give it more, or leave out cache_mib, tail_mib and trigger_memory_mib",
+            None => "Give it more",
+        };
         tracing::warn!(limit_mib, needed_mib, advice, "this node has too little memory for a heavy load");
     }
 }
