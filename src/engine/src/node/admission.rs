@@ -31,7 +31,7 @@ use watertable_core::{
 use watertable_storage::Items;
 
 use super::{
-    Error, Metrics, Node, ResponseMemory, SMALL_PAGE_BYTES,
+    Charge, Error, Metrics, Node, ResponseMemory, SMALL_PAGE_BYTES,
     in_flight::{Access, InFlightLimit, Lane, Permit},
     pages::{PageQueue, Turn},
     routing::{attempts::caller_deadline, items::parse_key},
@@ -50,6 +50,8 @@ const QUEUE_AGE_MAX: Duration = Duration::from_secs(1);
 const SERVICE_TIME: Duration = Duration::from_millis(500);
 /// Reads of items that may wait for the disk at once, and as many prefetches. Each takes a thread.
 const COLD_READS_MAX: usize = 32;
+/// Pages of streams that may be read from the disk at once. Each takes a thread, and a few megabytes.
+const COLD_PAGES_MAX: usize = 8;
 /// How long a read waits for memory for its response: longer than a client may leave a response untaken.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(4);
 /// How long a write waits for its item. After that it is queued, where overload and a disk that hangs are noticed.
@@ -66,6 +68,7 @@ pub struct AdmissionControl {
     undos: Arc<Semaphore>,
     pages: PageQueue,
     cold_reads: PageQueue,
+    cold_pages: Arc<Semaphore>,
     prefetches: PageQueue,
     large_batches: PageQueue,
     in_flight: InFlightLimit,
@@ -89,6 +92,7 @@ impl AdmissionControl {
             compressions: Semaphore::new(at_once).into(),
             pages: PageQueue::new(at_once),
             cold_reads: PageQueue::new(COLD_READS_MAX),
+            cold_pages: Semaphore::new(COLD_PAGES_MAX).into(),
             prefetches: PageQueue::new(COLD_READS_MAX),
             large_batches: PageQueue::with_spare_turn(at_once + 1),
             in_flight: InFlightLimit::new(IN_FLIGHT_MAX),
@@ -219,12 +223,31 @@ impl Node {
 
     /// Waits until there is memory for a response that may be large. Errors: `Overloaded` if that takes too long.
     async fn admit_large_response(&self) -> Result<(), Error> {
-        self.wait_for_response_memory(Instant::now() + RESPONSE_WAIT_MAX).await
+        self.wait_for_response_memory(Instant::now()).await
     }
 
-    async fn wait_for_response_memory(&self, deadline: Instant) -> Result<(), Error> {
+    /// The same for a request that has been waiting since some time.
+    pub(crate) async fn wait_for_response_memory(&self, since: Instant) -> Result<(), Error> {
+        let deadline = since + RESPONSE_WAIT_MAX;
+        if Instant::now() >= deadline {
+            return Err(self.shared.metrics.throttle());
+        }
         let room = Box::pin(tokio::time::timeout_at(deadline, self.response_memory().until_room()));
         room.await.map_err(|_| self.shared.metrics.throttle())
+    }
+
+    /// Counts what was read for a response. `None`: it is large, and must be dropped and read again once there is memory.
+    pub(crate) fn hold_for_response(&self, bytes: usize) -> Option<Charge> {
+        let memory = self.response_memory();
+        if bytes < SMALL_PAGE_BYTES {
+            return Some(memory.charge(0));
+        }
+        (!memory.is_exhausted()).then(|| memory.charge(bytes))
+    }
+
+    /// Waits for a turn to read a page of a stream from the disk.
+    pub(super) async fn admit_cold_page(&self) -> OwnedSemaphorePermit {
+        self.shared.admission.cold_pages.clone().acquire_owned().await.expect("it is never closed")
     }
 
     /// Reads a page for a client. If it is large and there is no memory for it, it is read again once there is. So small pages never
@@ -234,18 +257,14 @@ impl Node {
         read: impl Fn() -> F,
         bytes_of: impl Fn(&T) -> usize,
     ) -> Result<T, Error> {
-        let mut deadline = None;
+        let mut waits_since = None;
         loop {
             let page = read().await?;
             if !self.response_memory().is_exhausted() || bytes_of(&page) < SMALL_PAGE_BYTES {
                 return Ok(page);
             }
             drop(page);
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RESPONSE_WAIT_MAX);
-            if Instant::now() >= deadline {
-                return Err(self.shared.metrics.throttle());
-            }
-            self.wait_for_response_memory(deadline).await?;
+            self.wait_for_response_memory(*waits_since.get_or_insert_with(Instant::now)).await?;
         }
     }
 

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     guard::{Guarded, Verb},
-    node::Error,
+    node::{Charge, Error, Node},
 };
 
 /// What to do with one item.
@@ -211,6 +211,8 @@ pub struct TransactGetOutput {
     /// The items after projection, encoded, in the order of the request.
     pub items: Vec<Option<Bytes>>,
     pub consumed: Vec<ConsumedCapacity>,
+    /// The memory of the items.
+    _charges: Vec<Charge>,
 }
 
 /// Reads items as they were at one moment. Errors: `Cancelled`, with the reasons.
@@ -238,7 +240,7 @@ pub async fn get(
     if let Some((at, error)) = wrong_key {
         return Err(invalid_key(names.len(), at, error));
     }
-    let found = read_snapshot(caller, &keys).await?;
+    let (found, charges) = read_snapshot(caller, &keys).await?;
     let corrupt = |error| Error::internal("a stored item does not decode", &error);
     let (mut tally, mut items, mut total) = (Tally::default(), Vec::with_capacity(found.len()), 0);
     for ((name, item), projection) in names.iter().zip(found).zip(&projections) {
@@ -255,7 +257,7 @@ pub async fn get(
         return Err(invalid("Payload in response is too large."));
     }
     let consumed = tally.report(return_capacity, Some(false), |name| targets[name].table());
-    Ok(TransactGetOutput { items, consumed })
+    Ok(TransactGetOutput { items, consumed, _charges: charges })
 }
 
 /// Finds the tables; leaves out those that do not exist.
@@ -460,17 +462,35 @@ async fn replay_units(
     Ok(tally.report(return_capacity, Some(false), |name| targets[name].table()))
 }
 
+/// The items of one partition, and an index of the log that they are at least as new as. `None`: they are in conflict.
+type PartRead = Option<(Vec<Option<Bytes>>, u64)>;
+
+/// Reads the items of one partition, and counts them at once: other partitions may take long. `None`: there is no memory for them.
+async fn read_part(node: &Node, keys: Vec<Bytes>) -> Result<Option<(PartRead, Charge)>, Error> {
+    let read = node.get_atomically(keys).await?;
+    let items = read.iter().flat_map(|(items, _)| items.iter().flatten());
+    let charge = node.hold_for_response(items.map(Bytes::len).sum());
+    Ok(charge.map(|charge| (read, charge)))
+}
+
 /// Reads items as they were at one moment.
-async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<(Vec<Option<Bytes>>, Vec<Charge>), Error> {
     let (started, mut round) = (Instant::now(), 0);
     loop {
         let parts = group_by_partition(caller.node(), keys.iter())?;
         let keys_of = |part: &Part| part.iter().map(|at| keys[*at].clone()).collect::<Vec<_>>();
-        let read = join_all(parts.iter().map(|part| caller.node().get_atomically(keys_of(part)))).await;
+        let read = join_all(parts.iter().map(|part| read_part(caller.node(), keys_of(part)))).await;
+        let read: Option<(Vec<PartRead>, Vec<Charge>)> = read.into_iter().collect::<Result<_, _>>()?;
+        let Some((read, charges)) = read else {
+            caller.node().wait_for_response_memory(started).await?;
+            back_off(caller.node(), round).await; // its own parts may have used up the memory
+            round += 1;
+            continue;
+        };
         let (mut found, mut since) = (vec![None; keys.len()], Vec::new());
         let mut reasons = vec![None; keys.len()];
         for (part, read) in parts.iter().zip(read) {
-            match read? {
+            match read {
                 Some((items, index)) => {
                     part.iter().zip(items).for_each(|(at, item)| found[*at] = item);
                     since.push((part, index));
@@ -480,7 +500,7 @@ async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<By
         }
         if since.len() == parts.len() {
             if parts.len() == 1 {
-                return Ok(found);
+                return Ok((found, charges));
             }
             let checks = since.iter().map(|(part, index)| caller.node().are_unchanged(keys_of(part), *index));
             for ((part, _), is_unchanged) in since.iter().zip(join_all(checks).await) {
@@ -489,12 +509,13 @@ async fn read_snapshot(caller: &Guarded, keys: &[Bytes]) -> Result<Vec<Option<By
                 }
             }
             if reasons.iter().all(Option::is_none) {
-                return Ok(found);
+                return Ok((found, charges));
             }
         }
         if started.elapsed() >= RETRY_TIMEOUT {
             return Err(Error::Cancelled(reasons));
         }
+        drop((found, charges));
         back_off(caller.node(), round).await;
         round += 1;
     }

@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use watertable_archive::{list_chunks, read_chunk};
 use watertable_core::{
@@ -39,6 +40,8 @@ use crate::node::{
 /// The most names of chunks that are kept for a partition, and the most partitions.
 const NAMES_MAX: usize = 1000;
 const LISTINGS_MAX: usize = 256;
+/// Each holds a whole chunk.
+const DOWNLOADS_MAX: usize = 8;
 const TICK: Duration = Duration::from_secs(1);
 /// How long moving the trim horizon of one partition may take.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,10 +51,21 @@ const OLDEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGES_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What was read last: a chunk has many pages of records, and a listing many chunks.
-#[derive(Default)]
 pub(crate) struct ChunkCache {
     chunks: RecentChunks,
     listings: Mutex<BTreeMap<Place, Vec<ChunkName>>>,
+    /// Turns to download a chunk.
+    downloads: Semaphore,
+}
+
+impl Default for ChunkCache {
+    fn default() -> Self {
+        Self {
+            chunks: RecentChunks::default(),
+            listings: Mutex::default(),
+            downloads: Semaphore::new(DOWNLOADS_MAX),
+        }
+    }
 }
 
 /// The offloaded part of one log.
@@ -123,6 +137,11 @@ impl<'a> Offloaded<'a> {
     async fn entries(&self, name: ChunkName) -> Result<Entries, objects::Error> {
         let path = self.place.chunk(name);
         let recent = &self.node.archive().chunks.chunks;
+        if let Some(entries) = recent.get(&path) {
+            return Ok(entries);
+        }
+        let _turn = self.node.archive().chunks.downloads.acquire().await.expect("it is never closed");
+        // Another reader may have got it meanwhile.
         if let Some(entries) = recent.get(&path) {
             return Ok(entries);
         }

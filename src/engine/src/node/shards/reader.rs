@@ -1,9 +1,9 @@
 //! Serves the readers of a shard: decodes the log into changes, from a cursor up to the last applied entry.
 
-use std::ops::ControlFlow;
-use std::time::Duration;
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
 use watertable_core::{
     model::{
         Corrupt,
@@ -35,6 +35,21 @@ use crate::node::{
 
 /// Bytes of log read at once.
 const READ_BYTES: usize = 2 * 1024 * 1024;
+/// The same for each record that is wanted. Measuring a lag wants only one.
+const READ_BYTES_PER_RECORD: usize = 32 * 1024;
+
+/// The reads of the log for one page.
+struct PageReads {
+    bytes_max: usize,
+    /// Taken before the first read from the disk, and kept until the page is complete. So readers that wait hold nothing.
+    turn: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+impl PageReads {
+    fn new(records_max: usize) -> Self {
+        Self { bytes_max: records_max.saturating_mul(READ_BYTES_PER_RECORD).min(READ_BYTES), turn: None }
+    }
+}
 
 impl ChangePage {
     /// The page at the end of a closed shard.
@@ -228,8 +243,9 @@ impl Node {
         };
         let mut page = ChangePage::END;
         let mut bytes = 0;
+        let mut reads = PageReads::new(request.records_max);
         'page: while cursor.index <= last && page.changes.len() < request.records_max {
-            let entries = match self.read_shard(group, state, cursor.index, last + 1).await {
+            let entries = match self.read_shard(group, state, cursor.index, last + 1, &mut reads).await {
                 // Return what could be read; the next page reports the error.
                 Err(_) if !page.changes.is_empty() => break,
                 read => read?,
@@ -324,7 +340,7 @@ impl Node {
         from: u64,
         end: u64,
     ) -> Result<Vec<(u64, Vec<Change>)>, Error> {
-        let entries = self.read_log(group, from, end).await?.into_iter();
+        let entries = self.read_log(group, from, end, &mut PageReads::new(usize::MAX)).await?.into_iter();
         let changes = entries.map(|(at, payload)| {
             if entry::time_of(&payload).is_none() {
                 return Ok((at.index, Vec::new())); // one of Raft's own entries
@@ -344,11 +360,15 @@ impl Node {
         state: &PartitionState,
         from: u64,
         end: u64,
+        reads: &mut PageReads,
     ) -> Result<Vec<(u64, Bytes)>, Error> {
         match Offloaded::at(self, group, state, from) {
-            Some(offloaded) => Box::pin(offloaded.read(from, end)).await,
+            Some(offloaded) => {
+                reads.turn = None; // a store that hangs must not hold up reads from the disk
+                Box::pin(offloaded.read(from, end)).await
+            }
             None => Ok(self
-                .read_log(group, from, end)
+                .read_log(group, from, end, reads)
                 .await?
                 .into_iter()
                 .map(|(at, it)| (at.index, it))
@@ -357,13 +377,28 @@ impl Node {
     }
 
     /// Reads log entries: at once if they are in memory, else on a thread that may block.
-    async fn read_log(&self, group: GroupId, from: u64, end: u64) -> Result<Vec<(Position, Bytes)>, Error> {
+    async fn read_log(
+        &self,
+        group: GroupId,
+        from: u64,
+        end: u64,
+        reads: &mut PageReads,
+    ) -> Result<Vec<(Position, Bytes)>, Error> {
         let log = &self.shared.log;
+        let bytes_max = reads.bytes_max;
         let read = if log.is_in_tail(group, from) {
-            log.read(group, from, end, READ_BYTES)
+            log.read(group, from, end, bytes_max)
         } else {
+            if reads.turn.is_none() {
+                reads.turn = Some(self.admit_cold_page().await.into());
+            }
             let log = log.clone();
-            self.run_blocking(move || log.read_before_damage(group, from, end, READ_BYTES)).await?
+            let turn = reads.turn.clone();
+            let read = move || {
+                let _turn = turn; // the thread goes on if the reader has gone
+                log.read_before_damage(group, from, end, bytes_max)
+            };
+            self.run_blocking(read).await?
         };
         read.map_err(|error| match error {
             log::Error::Trimmed { .. } => Error::Trimmed,
