@@ -86,7 +86,13 @@ def wait_for_cuts(node, *tables):
 
 def wait_until_applied(nodes, table):
     """Until the nodes have applied all writes so far."""
-    end = max(replica["lastIndex"] for replica in replicas(nodes[0], table))
+
+    def ends_of_all():
+        # A node that is busy with a repair may miss the answers of the others, and its own log may be the shortest.
+        ends = {replica["address"]: replica["lastIndex"] for replica in replicas(nodes[0], table)}
+        return all(node.address in ends for node in nodes) and ends
+
+    end = max(until("the status has all nodes", ends_of_all).values())
 
     def have_applied():
         applied = {replica["address"]: replica["appliedIndex"] for replica in replicas(nodes[0], table)}
@@ -100,7 +106,8 @@ def wait_for_copies(nodes, table, written):
     use_local_reads(nodes, table)
     wait_until_applied(nodes, table)
     for node in nodes:
-        assert node.scan(table) == written
+        scanned = node.scan(table)
+        assert scanned == written, (node.name, [item["id"] for item in scanned], replicas(node, table))
 
 
 def read_until_damage_is_met(node, table, written):
