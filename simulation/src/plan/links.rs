@@ -14,7 +14,7 @@ const NARROW_FROM_MS: u64 = 14_000;
 const NARROW_MS: u64 = 30_000;
 
 impl Plan {
-    /// A node misses many large writes, and gets them over a narrow link, while small writes go on. The seeds take the reasons in turn:
+    /// A node misses many large writes, and gets them over a narrow link, while small writes go on. Seeds cycle through the reasons:
     /// the node was down, it was cut off, or it is new.
     pub(super) fn links(seed: u64) -> Self {
         let mut random = Random::new(seed, "links");

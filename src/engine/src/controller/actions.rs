@@ -305,7 +305,8 @@ mod tests {
 
     #[test]
     fn a_node_gets_no_leadership_while_it_catches_up_in_other_groups() {
-        let (status, replicas) = (caught_up(), [2, 1, 3].map(NodeId));
+        let status = caught_up();
+        let replicas = [2, 1, 3].map(NodeId);
         let action = |catching_up: &[u64]| {
             let impairments = Impairments { catching_up: nodes(catching_up), ..Impairments::default() };
             let view = GroupView { impairments: &impairments, ..view_of(&status, &replicas) };

@@ -79,7 +79,7 @@ pub(super) async fn run(node: Node) {
     }
 }
 
-/// Gives the partitions further rounds in turn, until a deadline. Returns what is left.
+/// Gives the partitions further rounds, round-robin, until a deadline. Returns what is left.
 async fn work_off(node: &Node, mut waiting: VecDeque<Backlog>, deadline: Instant) -> Vec<Backlog> {
     let mut rounds = FuturesUnordered::new();
     let mut left = Vec::new();
