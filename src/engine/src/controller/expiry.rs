@@ -190,13 +190,8 @@ async fn delete(
         catalog.tables.get(&replica.table).and_then(|table| table.writer(|| Writer::named(Writer::EXPIRY)));
     let mut due = due.into_iter();
     let mut queued = Vec::new();
-    let mut bytes = 0;
-    while bytes < ROUND_BYTES
-        && let Some(key) = due.next()
-    {
-        let Some((write, item_bytes)) = deletion(node, replica.table, expiry, &key)? else { continue };
+    for write in take_round(&mut due, |key| deletion(node, replica.table, expiry, &key))? {
         queued.push(replica.write(Write { writer: writer.clone(), ..write }, Instant::now())?);
-        bytes += item_bytes;
     }
     for response in queued {
         match response.await {
@@ -206,6 +201,23 @@ async fn delete(
         }
     }
     Ok(due.next())
+}
+
+/// Takes keys until their items have [`ROUND_BYTES`], and returns their deletions.
+fn take_round<Key, Deletion>(
+    due: &mut impl Iterator<Item = Key>,
+    deletion_of: impl Fn(Key) -> Result<Option<(Deletion, usize)>, Error>,
+) -> Result<Vec<Deletion>, Error> {
+    let mut deletions = Vec::new();
+    let mut bytes = 0;
+    while bytes < ROUND_BYTES
+        && let Some(key) = due.next()
+    {
+        let Some((deletion, item_bytes)) = deletion_of(key)? else { continue };
+        deletions.push(deletion);
+        bytes += item_bytes;
+    }
+    Ok(deletions)
 }
 
 /// The write that deletes an item, if it still has the time that it is due for, and the item's bytes.
@@ -234,4 +246,17 @@ async fn remove_stale_keys(node: &Node, replica: &Replica, stale: Span) -> Resul
         .propose_control(Control::BackfillExpiry { added: Vec::new(), removed, progress: None })
         .await
         .map(|_| false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_of_large_items_ends_early_and_leaves_the_other_keys() {
+        let mut due = 0..100;
+        let odd_are_gone = |key: u32| Ok(key.is_multiple_of(2).then_some((key, ROUND_BYTES / 3 + 1)));
+        assert_eq!(take_round(&mut due, odd_are_gone).unwrap(), [0, 2, 4]);
+        assert_eq!(due.next(), Some(5));
+    }
 }
