@@ -1,10 +1,12 @@
 //! A node that can be reached catches up in a time that follows from its backlog and its link, and gets each entry about once.
 //!
-//! Judged while a node's link is narrow, and carries little but entries. Entries that are written meanwhile count as backlog, too.
+//! Judged while a node's link is narrow, and carries little but entries and snapshots. Entries that are written meanwhile count as
+//! backlog, too. Of a replica's snapshots only the last counts, so one that is sent twice is waste.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use watertable_core::model::id::GroupId;
+use watertable_log::{File, Files};
 
 use crate::{
     verdict::{Marks, Violation},
@@ -21,6 +23,8 @@ const BYTES_FACTOR: f64 = 1.1;
 const OTHER_BYTES_PER_SECOND: f64 = 20_000.0;
 /// A node stores nothing of a frame until all of it has arrived.
 const FRAME_BYTES: u64 = 2 << 20;
+/// Where a node stores the snapshots that it receives, each as `GROUP-NUMBER`.
+const SPOOL_DIRECTORY: &str = "/data/snapshots";
 
 /// Follows the node whose link is narrow.
 #[derive(Default)]
@@ -32,6 +36,9 @@ struct Watch {
     carried_before: u64,
     looked: Duration,
     replicas: BTreeMap<GroupId, Replica>,
+    entry_bytes: u64,
+    /// The file of each replica's last snapshot. It keeps its length when it is removed.
+    spools: BTreeMap<u64, Arc<dyn File>>,
     progress: Progress,
 }
 
@@ -87,6 +94,8 @@ impl Watch {
             carried_before: machine.link.carried().bytes,
             looked: now,
             replicas: replicas.collect(),
+            entry_bytes: 0,
+            spools: BTreeMap::new(),
             progress: Progress::default(),
         }
     }
@@ -99,11 +108,13 @@ impl Watch {
             let end = member.last.map_or(0, |last| last.index + 1);
             if replica.next < end {
                 let entries = running.log_entries(*group, replica.next, end).unwrap_or_default();
-                self.progress.stored_bytes +=
-                    entries.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
+                self.entry_bytes += entries.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
                 replica.next = end;
             }
         }
+        self.spools.extend(spools_of(&machine.files));
+        let snapshot_bytes: u64 = self.spools.values().map(|spool| spool.length().unwrap_or(0)).sum();
+        self.progress.stored_bytes = self.entry_bytes + snapshot_bytes;
         if self.progress.is_behind {
             self.progress.behind += now - self.looked;
         }
@@ -112,6 +123,15 @@ impl Watch {
         self.progress.is_behind = self.replicas.values().any(|replica| replica.next <= replica.target);
         self.progress.carried_bytes = machine.link.carried().bytes - self.carried_before;
     }
+}
+
+/// The snapshots that are being received, by their groups.
+fn spools_of(files: &impl Files) -> impl Iterator<Item = (u64, Arc<dyn File>)> {
+    let directory = Path::new(SPOOL_DIRECTORY);
+    files.list(directory).unwrap_or_default().into_iter().filter_map(|name| {
+        let group = name.split_once('-')?.0.parse().ok()?;
+        Some((group, files.open(&directory.join(name)).ok()?))
+    })
 }
 
 fn newest_applied(look: &Look, group: GroupId) -> u64 {
