@@ -119,7 +119,8 @@ pub(crate) use replica::{
     handle::{Replica, SealRequest},
     reporter::leader_report,
 };
-pub use response_memory::{Charge, ResponseMemory, SMALL_PAGE_BYTES};
+pub(crate) use response_memory::note_write;
+pub use response_memory::{Charge, ResponseMemory, SMALL_PAGE_BYTES, noting_writes};
 pub(crate) use routing::request::{
     ChangePage, CopyPage, CopyRequest, FenceTransactions, LoggedChange, RecordsRequest, decode, encode,
 };

@@ -375,7 +375,7 @@ UNITS = [
     *parts("triggers", ["snapshot", "addresses", "failures", "templates"]),
     *parts("triggers", ["health"], ["deploy/alerts.yaml"]),
     *parts("triggers", ["certificates"], programs=("openssl",)),
-    *parts("triggers", ["webhooks", "memory", "slow_readers"], tags=(WAITS,)),
+    *parts("triggers", ["webhooks", "memory", "slow_readers", "slow_writers"], tags=(WAITS,)),
     *parts("undo", ["cases", "attributes", "histories", "writers"]),
     *parts("undo", ["clocks"], tags=(WAITS,), programs=("cc",)),
     *parts("history", ["ids", "recovery", "deposed_leader", "snapshots", "writers", "deletions"]),

@@ -57,7 +57,7 @@ use tonic::Status;
 use tower::ServiceExt;
 use watertable_engine::{
     guard::Guarded,
-    node::{Error, PeerService, Reservation},
+    node::{Error, PeerService, Reservation, noting_writes},
     operations::batch::FirstAttempt,
 };
 use watertable_net::peers::{IncomingLink, LINK_MARK};
@@ -120,7 +120,8 @@ pub(super) struct Port {
 impl Port {
     pub(crate) fn new(endpoint: Endpoint, router: Router, probes: Arc<Probes>) -> Arc<Self> {
         let cluster = ClusterId::new(endpoint.guard.node().cluster_id());
-        let responses = Responses::new(endpoint.guard.node().response_memory().clone());
+        let node = endpoint.guard.node();
+        let responses = Responses::new(node.response_memory().clone(), node.write_response_memory().clone());
         let router = router.with_state(()); // once for all requests
         Arc::new(Self {
             endpoint,
@@ -345,7 +346,7 @@ async fn handle(
     let waited = arrived.elapsed();
     let timeout = deadline::of_request(&head.headers);
     let is_of_health = is_of_health(path);
-    let reset = responses::reset_for(path);
+    let mut reset = Some(responses::reset_for(path));
     guest.has_work.fetch_or(!is_of_health, Ordering::Relaxed);
     let names_nodes = is_call && discovery::is_requested(&head.headers);
     let is_http_1 = head.version != Version::HTTP_2;
@@ -370,8 +371,12 @@ async fn handle(
             };
             let late = || Status::deadline_exceeded("the call took longer than its client waits").into_http();
             let left = timeout.map(|timeout| timeout.saturating_sub(waited));
-            let mut response =
-                deadline::within(left, route(&port, remote, head, body)).await.unwrap_or_else(late);
+            let routed = noting_writes(route(&port, remote, head, body));
+            let (mut response, has_written) =
+                deadline::within(left, routed).await.unwrap_or_else(|| (late(), false));
+            if has_written {
+                reset = None;
+            }
             if let Some(share) = share {
                 share.release();
             }

@@ -1,7 +1,8 @@
 //! Responses on their way to clients. What a client has not taken counts against the node's [`ResponseMemory`].
 //!
 //! While that is used up, large reads wait. So that clients which take nothing cannot hold up the others, their responses are then
-//! *cut off*, as if the connection had broken. A reader of a stream is told that it is throttled, and resumes when it is ready.
+//! *cut off*, as if the connection had broken. A reader of a stream is told that it is throttled, and resumes when it is ready. The
+//! response of a write is never cut off: its outcome would be unknown.
 //!
 //! The connection gets a large message in copied slices. So it holds little of a response, and each slice shows progress.
 
@@ -40,6 +41,7 @@ type Polled = Poll<Option<Result<Frame<Bytes>, axum::Error>>>;
 /// The responses that may hold much memory: those with a large message, or with several.
 pub(super) struct Responses {
     memory: ResponseMemory,
+    write_memory: ResponseMemory,
     last_id: AtomicU64,
     tracked: Mutex<BTreeMap<u64, Weak<Tracked>>>,
 }
@@ -50,8 +52,8 @@ pub(super) struct ResponseBody {
     /// Empty once it is tracked.
     body: Body,
     has_had_data: bool,
-    /// What it ends with if it is cut off.
-    reset: Reason,
+    /// What it ends with if it is cut off. `None`: it is the response of a write.
+    reset: Option<Reason>,
     tracked: Option<Arc<Tracked>>,
 }
 
@@ -77,11 +79,11 @@ pub(super) fn reset_for(path: &str) -> Reason {
 }
 
 impl Responses {
-    pub(super) fn new(memory: ResponseMemory) -> Arc<Self> {
-        Arc::new(Self { memory, last_id: AtomicU64::new(0), tracked: Mutex::default() })
+    pub(super) fn new(memory: ResponseMemory, write_memory: ResponseMemory) -> Arc<Self> {
+        Arc::new(Self { memory, write_memory, last_id: AtomicU64::new(0), tracked: Mutex::default() })
     }
 
-    pub(super) fn body(self: &Arc<Self>, body: Body, reset: Reason) -> ResponseBody {
+    pub(super) fn body(self: &Arc<Self>, body: Body, reset: Option<Reason>) -> ResponseBody {
         ResponseBody { responses: self.clone(), body, has_had_data: false, reset, tracked: None }
     }
 
@@ -112,11 +114,14 @@ impl Responses {
         }
     }
 
-    fn track(&self, body: Body) -> Arc<Tracked> {
+    fn track(&self, body: Body, may_cut_off: bool) -> Arc<Tracked> {
+        let memory = if may_cut_off { &self.memory } else { &self.write_memory };
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
-        let unsent = Unsent { body, rest: Bytes::new(), charge: self.memory.charge(0), taken_at: None };
+        let unsent = Unsent { body, rest: Bytes::new(), charge: memory.charge(0), taken_at: None };
         let tracked = Arc::new(Tracked { id, unsent: Mutex::new(Some(unsent)) });
-        self.tracked.lock().insert(id, Arc::downgrade(&tracked));
+        if may_cut_off {
+            self.tracked.lock().insert(id, Arc::downgrade(&tracked));
+        }
         tracked
     }
 }
@@ -166,7 +171,8 @@ impl ResponseBody {
         if is_first && message.len() <= SLICE_BYTES {
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
-        let tracked = self.tracked.insert(self.responses.track(std::mem::take(&mut self.body)));
+        let tracked = self.responses.track(std::mem::take(&mut self.body), self.reset.is_some());
+        let tracked = self.tracked.insert(tracked);
         let slice = tracked.unsent.lock().as_mut().expect("it waits for no client yet").begin(message);
         Poll::Ready(Some(Ok(slice)))
     }
@@ -180,7 +186,10 @@ impl HttpBody for ResponseBody {
         let Some(tracked) = &self.tracked else { return self.poll_untracked(context) };
         match &mut *tracked.unsent.lock() {
             Some(unsent) => unsent.poll_frame(context),
-            None => Poll::Ready(Some(Err(axum::Error::new(h2::Error::from(self.reset))))),
+            None => {
+                let reset = self.reset.expect("the response of a write is never cut off");
+                Poll::Ready(Some(Err(axum::Error::new(h2::Error::from(reset)))))
+            }
         }
     }
 
@@ -216,13 +225,17 @@ mod tests {
 
     const MESSAGE_BYTES: usize = 10 * SLICE_BYTES + 1;
 
+    fn with_memory(bytes: usize) -> Arc<Responses> {
+        Responses::new(ResponseMemory::new(bytes), ResponseMemory::new(bytes))
+    }
+
     fn cutting_off(responses: &Arc<Responses>) -> JoinSet<()> {
         JoinSet::from_iter([responses.clone().cut_off_stalled()])
     }
 
     /// A response of which the client has taken one slice.
     async fn begun(responses: &Arc<Responses>) -> ResponseBody {
-        let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]), Reason::INTERNAL_ERROR);
+        let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]), Some(Reason::INTERNAL_ERROR));
         body.frame().await.unwrap().unwrap();
         body
     }
@@ -233,7 +246,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stalled_client_is_cut_off_only_if_its_memory_is_needed() {
-        let responses = Responses::new(ResponseMemory::new(3 * MESSAGE_BYTES));
+        let responses = with_memory(3 * MESSAGE_BYTES);
         let _cutting = cutting_off(&responses);
         let oldest = begun(&responses).await;
         tokio::time::sleep(STALL_TIME).await;
@@ -249,7 +262,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_client_is_served_but_may_pause_less_while_the_memory_is_overdrawn() {
-        let responses = Responses::new(ResponseMemory::new(MESSAGE_BYTES));
+        let responses = with_memory(MESSAGE_BYTES);
         let _cutting = cutting_off(&responses);
         let mut slow = begun(&responses).await;
         for _ in 0..5 {
@@ -264,15 +277,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_response_of_a_write_is_never_cut_off() {
+        let responses = with_memory(MESSAGE_BYTES);
+        let _cutting = cutting_off(&responses);
+        let mut of_write = responses.body(Body::from(vec![7; MESSAGE_BYTES]), None);
+        of_write.frame().await.unwrap().unwrap();
+        let _others = responses.memory.charge(2 * MESSAGE_BYTES);
+        tokio::time::sleep(10 * STALL_TIME).await;
+        assert_eq!(responses.write_memory.used(), MESSAGE_BYTES);
+        assert!(is_whole(of_write).await);
+        assert_eq!(responses.write_memory.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn only_a_reader_of_a_stream_is_told_that_it_is_throttled() {
-        let responses = Responses::new(ResponseMemory::new(1));
+        let responses = with_memory(1);
         let _cutting = cutting_off(&responses);
         let calls = [
             ("/watertable.v1.Streams/Subscribe", Reason::ENHANCE_YOUR_CALM),
-            ("/watertable.v1.Items/PutItem", Reason::INTERNAL_ERROR),
+            ("/watertable.v1.Items/GetItem", Reason::INTERNAL_ERROR),
         ];
         for (path, reason) in calls {
-            let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]), reset_for(path));
+            let mut body = responses.body(Body::from(vec![7; MESSAGE_BYTES]), Some(reset_for(path)));
             body.frame().await.unwrap().unwrap();
             tokio::time::sleep(STALL_TIME).await;
             let error = body.frame().await.unwrap().unwrap_err().into_inner();

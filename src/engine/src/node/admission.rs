@@ -26,7 +26,7 @@ use tokio::{
 use watertable_core::{
     expression::{ast::Condition, sharing::Leaves},
     model::id::TableId,
-    partition::{Write, WriteAction},
+    partition::{ReturnImage, Write, WriteAction},
 };
 use watertable_storage::Items;
 
@@ -61,6 +61,7 @@ const PREFETCH_TIMEOUT: Duration = Duration::from_millis(100);
 pub struct AdmissionControl {
     memory: Arc<Budget>,
     responses: ResponseMemory,
+    write_responses: ResponseMemory,
     /// Permits to process a large body.
     large_bodies: Semaphore,
     /// Permits to compress a large response.
@@ -87,6 +88,7 @@ impl AdmissionControl {
         Self {
             memory: Arc::new(Budget { limit: request_memory, bytes: AtomicUsize::new(0), metrics }),
             responses: ResponseMemory::new(response_memory),
+            write_responses: ResponseMemory::new(response_memory / 4),
             large_bodies: Semaphore::new(at_once),
             undos: Semaphore::new(UNDOS_MAX).into(),
             compressions: Semaphore::new(at_once).into(),
@@ -192,6 +194,10 @@ fn bytes_of(write: &mut Write) -> usize {
         + if let WriteAction::Put { item } = &write.action { item.len() } else { 0 }
 }
 
+fn may_return_item(write: &Write) -> bool {
+    write.returns != ReturnImage::Nothing || write.returns_item_on_failure
+}
+
 impl Node {
     /// Waits until a client's read of a stored key may begin. Errors: `Overloaded` if that takes too long.
     pub(super) async fn admit_read(&self, key: &[u8]) -> Result<Permit<'_>, Error> {
@@ -203,6 +209,11 @@ impl Node {
 
     /// The same for a write, or for those of a transaction. They count for the partition of the first.
     pub(crate) async fn admit_writes(&self, writes: &mut [Write]) -> Result<Permit<'_>, Error> {
+        let memory = self.write_response_memory();
+        if writes.iter().any(may_return_item) && memory.is_exhausted() {
+            let room = Box::pin(tokio::time::timeout_at(queue_deadline(), memory.until_room()));
+            room.await.map_err(|_| self.shared.metrics.throttle())?;
+        }
         let bytes = writes.iter_mut().map(bytes_of).sum();
         self.admit(&writes[0].key, Access::Write, bytes).await
     }
@@ -271,6 +282,11 @@ impl Node {
     /// The memory for what is on its way to clients.
     pub fn response_memory(&self) -> &ResponseMemory {
         &self.shared.admission.responses
+    }
+
+    /// The memory for the responses of writes.
+    pub fn write_response_memory(&self) -> &ResponseMemory {
+        &self.shared.admission.write_responses
     }
 
     /// The right to compress a large response, if that can begin at once. Responses do not wait for it: no budget counts them yet.

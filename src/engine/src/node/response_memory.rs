@@ -2,15 +2,33 @@
 //!
 //! The size of a response is known only once it exists. So it is charged without waiting, and it is the next large read that waits
 //! while the pool is used up. The server then ends the responses that their clients do not take.
+//!
+//! The response of a write tells its outcome, so it is never ended. Such responses have a pool of their own, and while that is used up,
+//! it is the next write that asks for an item that waits.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
+use futures::FutureExt;
 use tokio::sync::watch;
 
 /// A smaller page needs no turn, is not charged, and never waits for memory.
 pub const SMALL_PAGE_BYTES: usize = 16 * 1024;
 
-/// The pool. Cheap to clone.
+tokio::task_local! {
+    static HAS_WRITTEN: Cell<bool>;
+}
+
+/// Handles a request. Also returns whether it may have written items.
+pub fn noting_writes<T>(request: impl Future<Output = T>) -> impl Future<Output = (T, bool)> {
+    HAS_WRITTEN.scope(Cell::new(false), request.map(|response| (response, HAS_WRITTEN.with(Cell::get))))
+}
+
+/// Tells [`noting_writes`] of a write. Call it after the write: until its first wait, a request may run on another thread.
+pub(crate) fn note_write() {
+    let _ = HAS_WRITTEN.try_with(|has_written| has_written.set(true)); // the node's own writes have no response
+}
+
+/// A pool. Cheap to clone.
 #[derive(Clone)]
 pub struct ResponseMemory(Arc<Pool>);
 
@@ -97,8 +115,6 @@ impl Drop for Charge {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
 
     #[tokio::test]

@@ -23,7 +23,7 @@ use watertable_core::{
 };
 
 use super::bug;
-use crate::node::{Error, Node};
+use crate::node::{Error, Node, note_write};
 
 /// How long a transaction that conflicts with locks is retried.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +75,9 @@ pub(super) async fn commit(
     node.spawn("transaction", async move {
         let _ = sender.send(retry(&coordinator, &transaction, &Client(client)).await); // the client may be gone
     });
-    result.await.map_err(|_| Error::Unknown)?
+    let result = result.await;
+    note_write();
+    result.map_err(|_| Error::Unknown)?
 }
 
 async fn retry(

@@ -25,7 +25,7 @@ use super::{
     partition::{PartitionRequest, ReadFrom},
     request::{CountItems, GetItems, GetLocalIndexSizes, ItemPageRequest, WriteItems},
 };
-use crate::node::{Error, Node, replica::handle::Replica};
+use crate::node::{Error, Node, note_write, replica::handle::Replica};
 
 /// A page that ends within these limits costs about as much as handing it to another thread, and is read like single items.
 const SHORT_PAGE: PageLimits = PageLimits { items_max: 100, bytes_max: 128 * 1024 };
@@ -257,6 +257,7 @@ impl Node {
     pub(crate) async fn write(&self, write: Write) -> Result<ItemWriteOutput, Error> {
         let started = Instant::now();
         let result = self.write_with_retries(write, started).await;
+        note_write();
         self.shared.metrics.record_write(started.elapsed(), &result);
         result
     }
@@ -266,6 +267,7 @@ impl Node {
     pub(crate) async fn write_many(&self, writes: Vec<Write>) -> Vec<Result<ItemWriteOutput, Error>> {
         let started = Instant::now();
         let results = join_all(writes.into_iter().map(|write| self.write_with_retries(write, started))).await;
+        note_write();
         for result in &results {
             self.shared.metrics.record_write(started.elapsed(), result);
         }
