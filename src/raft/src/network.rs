@@ -46,7 +46,7 @@ const PIPELINE_DEPTH: usize = 32;
 /// How long a replica may take to pull and install a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How long a vote may take, or an append that has arrived: longer than a heartbeat, since it waits for the receiver's disk.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -264,7 +264,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                     *this.matched.lock() = result.as_ref().ok().copied().flatten();
                     Some((Ok(result), is_whole.then_some(responses)))
                 }
-                Err(error) => Some((Err(error), None)),
+                Err(error) => {
+                    *this.matched.lock() = None; // its node may be starting, so the next large request is probed
+                    Some((Err(error), None))
+                }
             }
         });
         let until_failure: BoxStream<'s, _> = Box::pin(until_failure);

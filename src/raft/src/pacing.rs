@@ -16,10 +16,13 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 use watertable_core::model::id::NodeId;
 use watertable_net::peers::{Credit, Lane, Peers};
+use watertable_wire::rpc::wire::peer::message::Body;
 
 use super::{
     leadership::Leadership,
     log_reader::{CHUNK_BYTES, LogReader, is_stub, is_unreadable},
+    network::APPEND_TIMEOUT,
+    protocol,
     throttle::Throttle,
     type_config::{Entry, TypeConfig, payload_bytes},
 };
@@ -90,6 +93,9 @@ impl Pacer {
         if request.entries.is_empty() {
             return Ok((Chunk { request, credit: None }, None));
         }
+        if request.prev_log_id.is_none() && is_large(&request.entries) {
+            self.ensure_running(&request).await?;
+        }
         let is_throttled = self.is_history_for_learner(&request);
         if is_throttled {
             self.throttle.wait().await;
@@ -105,6 +111,19 @@ impl Pacer {
             self.throttle.charge(bytes);
         }
         Ok((Chunk { request, credit: Some(credit) }, rest))
+    }
+
+    /// The first entries of a log match any follower, so they get no probe. But a node that is behind with its catalog has no such
+    /// replica yet. It would drop them, and they would hold up the catalog's entries.
+    async fn ensure_running(&self, request: &Request) -> io::Result<()> {
+        let empty =
+            Request { vote: request.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let body = Body::Append(protocol::append_to_wire(empty));
+        match self.peers.request(self.follower, self.log.group, body, APPEND_TIMEOUT).await {
+            Ok(Body::AppendAnswer(_)) => Ok(()),
+            Ok(_) => Err(io::Error::other("unexpected kind of response")),
+            Err(error) => Err(io::Error::other(error)),
+        }
     }
 
     /// Whether a request counts against the rate of moves: the old entries that a learner catches up with. Newer
@@ -138,11 +157,14 @@ fn bytes_of(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| payload_bytes(entry) + ENTRY_OVERHEAD).sum()
 }
 
+fn is_large(entries: &[Entry]) -> bool {
+    entries.iter().any(is_stub) || bytes_of(entries) > UNPROBED_BYTES_MAX
+}
+
 /// A request without entries that finds out whether the follower would take this one. `None`: trying costs no more.
 pub(super) fn probe_for(request: &Request) -> Option<Request> {
     let Request { vote, prev_log_id, ref entries, leader_commit } = *request;
-    let is_large = entries.iter().any(is_stub) || bytes_of(entries) > UNPROBED_BYTES_MAX;
-    (is_large && prev_log_id.is_some()).then(|| Request {
+    (is_large(entries) && prev_log_id.is_some()).then(|| Request {
         vote,
         prev_log_id,
         entries: Vec::new(),
