@@ -125,6 +125,26 @@ def test_many_large_reads_at_once_wait_or_are_throttled(node, call):
     assert peak_mib(node) < NEEDED_MIB / 2
 
 
+@pytest.mark.parametrize("kind", ["subscription", "consumer"])
+def test_a_reader_that_has_caught_up_holds_no_page(node, kind):
+    table = Table(node, view="NEW_IMAGE")
+    keys = table.load(6, padding=os.urandom(170_000).hex())
+
+    def catch_up(number):
+        words = ["stream", "tail", table.name] if kind == "subscription" else ["consumer", "read", table.name, number]
+        command = node.command_line(*words, "--from", "trim-horizon", "--output", "json")
+        reader = readers.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        readers.callback(reader.kill)
+        assert sorted(json.loads(reader.stdout.readline())["keys"]["id"] for _ in keys) == keys
+
+    with contextlib.ExitStack() as readers:
+        peaks = []
+        for number in range(20):
+            catch_up(f"reader{number}")
+            peaks.append(peak_mib(node))
+    assert peaks[-1] - peaks[4] < 15 / 2, "a page has more than 1 MiB"
+
+
 def test_measuring_a_lag_reads_little_of_the_log(node):
     table = Table(node, PARTITIONS, view="NEW_IMAGE")
     node.run("consumer", "read", table.name, "idle", "--from", "trim-horizon", "--until-idle")

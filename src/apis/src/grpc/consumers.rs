@@ -5,7 +5,7 @@ use std::pin::Pin;
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 use watertable_core::{
     catalog::{ConsumerStart, SinkReport, StartingPosition},
     delivery::Filter,
@@ -28,6 +28,7 @@ use watertable_wire::rpc::{
 
 use super::{
     error::{ending_status, status},
+    pushed::pushing,
     services::{Reply, Services, caller_of, reply},
     streams::record_out,
 };
@@ -299,7 +300,7 @@ impl consumers_server::Consumers for Services {
     type ConsumeStream = Responses;
 
     async fn consume(&self, request: Request<Streaming<v1::ConsumeRequest>>) -> Reply<Self::ConsumeStream> {
-        join(caller_of(&request)?, request.into_inner()).await.map(Response::new)
+        join(caller_of(&request)?, request.into_inner()).await.map(pushing)
     }
 
     async fn get_consumer(&self, request: Request<v1::GetConsumerRequest>) -> Reply<v1::Consumer> {

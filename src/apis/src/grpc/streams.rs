@@ -19,6 +19,7 @@ use watertable_wire::rpc::{
 use super::{
     error::status,
     items::key_in,
+    pushed::pushing,
     search,
     services::{Reply, Services, caller_of, reply},
     subscribe,
@@ -194,6 +195,7 @@ impl streams_server::Streams for Services {
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Reply<Self::SubscribeStream> {
-        reply(subscribe::subscribe(&caller_of(&request)?, request.into_inner()).await)
+        let messages = subscribe::subscribe(&caller_of(&request)?, request.into_inner()).await;
+        messages.map(pushing).map_err(|error| status(&error))
     }
 }

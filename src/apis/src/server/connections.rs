@@ -217,6 +217,8 @@ fn server(executor: Executor) -> auto::Builder<Executor> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
+        // No pool counts this buffer, and a client that stalls keeps it even once it is cut off.
+        .max_send_buf_size(responses::SLICE_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
         .keep_alive_interval(Duration::from_secs(20));
@@ -432,7 +434,7 @@ async fn route(port: &Port, remote: Remote, mut head: Parts, mut body: RequestBo
     if let Some(guarded) = guarded {
         access::audit(&guarded, &response);
     }
-    response
+    crate::grpc::with_pushed_body(response)
 }
 
 /// The response to a client of an overloaded node, which makes it back off.

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use watertable_engine::node::{Charge, ResponseMemory};
 
-const SLICE_BYTES: usize = 64 * 1024;
+pub(super) const SLICE_BYTES: usize = 64 * 1024;
 /// A client that has taken nothing for this long is stalled. It is less than a read waits for memory.
 const STALL_TIME: Duration = Duration::from_secs(3);
 /// The same while the memory is overdrawn, and all reads wait.
