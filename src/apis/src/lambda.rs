@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 use watertable_core::{
     access::signature::{decode_path, query_parameter, query_parameters},
     catalog::{StartingPosition, Trigger},
-    delivery::{Destination, InertSettings, Settings, TIMEOUT_MS_MAX, shown_address},
+    delivery::{Concurrency, Destination, InertSettings, Secret, Settings, TIMEOUT_MS_MAX, shown_address},
     stream::StreamArn,
 };
 use watertable_engine::{
@@ -271,6 +271,18 @@ struct MappingRequest {
     /// Our own, for an update: whether the mapping goes back to the oldest record.
     #[serde(rename = "WatertableRewind")]
     rewinds: bool,
+    /// Our own: how long a call may take. In Lambda, the function has this limit, and the next one.
+    #[serde(rename = "WatertableTimeoutInSeconds")]
+    timeout_in_seconds: Option<i64>,
+    /// Our own: the most calls of the function at once. 0: as the address suggests.
+    #[serde(rename = "WatertableConcurrency")]
+    concurrency: Option<i64>,
+    /// Our own: whether the mapping stands for a pipe.
+    #[serde(rename = "WatertablePipe")]
+    is_pipe: Option<bool>,
+    /// Our own: what calls are signed with.
+    #[serde(rename = "WatertableSecret")]
+    secret: Option<Secret>,
     #[serde(flatten)]
     unread: Map<String, Value>,
 }
@@ -365,6 +377,17 @@ impl MappingRequest {
         if let Some(seconds) = self.tumbling_window_in_seconds {
             settings.tumbling_ms = natural("tumblingWindowInSeconds", seconds, 0, 900)? * 1000;
         }
+        if let Some(seconds) = self.timeout_in_seconds {
+            settings.timeout_ms = natural("watertableTimeoutInSeconds", seconds, 1, 900)? * 1000;
+        }
+        if let Some(calls) = self.concurrency {
+            settings.concurrency = match small(natural("watertableConcurrency", calls, 0, 1000)?) {
+                0 => Concurrency::ByTarget,
+                calls => Concurrency::OfFunction(calls),
+            };
+        }
+        settings.is_pipe = self.is_pipe.unwrap_or(settings.is_pipe);
+        settings.secret = self.secret.clone().or(settings.secret);
         settings.bisect = self.bisect_batch_on_function_error.unwrap_or(settings.bisect);
         if let Some(types) = &self.function_response_types {
             if let Some(other) = types.iter().find(|kind| *kind != "ReportBatchItemFailures") {

@@ -71,13 +71,14 @@ mod pattern;
 mod progress;
 mod response;
 mod settings;
+pub mod signature;
 mod subject;
 mod text;
 mod turns;
 
 pub use address::{has_hidden_parts, hide_secrets_of, origin_of, shown_address};
 pub use copy::{Copier, CopyNeed, CopyStep, ITEMS_PER_PAGE_MAX, ItemPage};
-pub use event::{DiscardReport, RecordFormat, event_of};
+pub use event::{DiscardReport, RecordFormat, RecordNames, event_of};
 pub use headers::{Headers, parse_headers};
 pub use lane::{BATCH_BYTES_MAX, Batch, DiscardReason, Lane, LaneAction, LaneRecord, LaneSettings};
 pub use mistakes::mistake_in;

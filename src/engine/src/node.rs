@@ -46,6 +46,7 @@ mod catalog_machine;
 pub(crate) mod checkpoints;
 mod cluster;
 mod cut_off;
+mod drain;
 mod erasure;
 mod error;
 mod frozen;

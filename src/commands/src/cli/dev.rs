@@ -235,15 +235,15 @@ async fn deliver(
 fn verdict(answer: &str, batch: &[Record]) -> Verdict {
     let body = Bytes::copy_from_slice(answer.as_bytes());
     let answer = FunctionResponse { status: 200, function_error: None, has_error_type: false, body };
-    let contains = |number: streams::SequenceNumber| {
-        let number = number.to_string();
-        batch.iter().any(|record| record.sequence_number.as_str() == number)
+    let number_of = |name: &str| {
+        let is_known = batch.iter().any(|record| record.sequence_number.as_str() == name);
+        streams::SequenceNumber::parse(name).filter(|_| is_known)
     };
     answer.verdict(ResponseContext {
         protocol: InvokeProtocol::Lambda,
         reports: Reports::Required,
         wants_state: false,
-        contains: &contains,
+        number_of: &number_of,
     })
 }
 

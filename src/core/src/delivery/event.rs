@@ -4,13 +4,15 @@
 //! Sources: AWS Lambda Developer Guide, "Using AWS Lambda with Amazon DynamoDB" (events, tumbling windows,
 //! destinations); the documents have the form recorded from AWS.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::lane::{Batch, DiscardReason, LaneRecord};
 use super::response::CallFailure;
 use crate::model::{Corrupt, StreamViewType, json::Object};
-use crate::stream::{Record, ShardId, StreamArn, label_of, write_identity};
+use crate::stream::{Record, SequenceNumber, ShardId, StreamArn, label_of, write_identity};
 
 /// The JSON of a record, for a function or in a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +101,43 @@ impl Batch {
         }
         object.end();
         out.into()
+    }
+
+    /// The event of a pipe: only the list of the records. Source: Amazon EventBridge User Guide, "Pipes batching and concurrency".
+    pub fn pipe_event(&self) -> Bytes {
+        let mut out = Vec::new();
+        records(&self.records, &mut out);
+        out.into()
+    }
+
+    /// How a function may name its records. That of a pipe may also use their event ids.
+    pub fn record_names(&self, is_pipe: bool) -> RecordNames {
+        #[derive(Deserialize)]
+        struct Named {
+            #[serde(rename = "eventID")]
+            event_id: String,
+        }
+        let named = |record: &LaneRecord| {
+            Some((serde_json::from_slice::<Named>(&record.event).ok()?.event_id, record.number))
+        };
+        RecordNames {
+            numbers: self.records.iter().map(|record| record.number).collect(),
+            event_ids: self.records.iter().filter(|_| is_pipe).filter_map(named).collect(),
+        }
+    }
+}
+
+/// The names of a batch's records.
+pub struct RecordNames {
+    numbers: BTreeSet<SequenceNumber>,
+    event_ids: BTreeMap<String, SequenceNumber>,
+}
+
+impl RecordNames {
+    /// The record that a function has named, if the batch has it.
+    pub fn number_of(&self, name: &str) -> Option<SequenceNumber> {
+        let number = SequenceNumber::parse(name).filter(|number| self.numbers.contains(number));
+        number.or_else(|| self.event_ids.get(name).copied())
     }
 }
 

@@ -133,8 +133,8 @@ pub struct ResponseContext<'a> {
     pub reports: Reports,
     /// Whether it must return the state of a tumbling window.
     pub wants_state: bool,
-    /// Whether the batch has a record with this sequence number.
-    pub contains: &'a dyn Fn(SequenceNumber) -> bool,
+    /// The record of the batch that has this name.
+    pub number_of: &'a dyn Fn(&str) -> Option<SequenceNumber>,
 }
 
 impl FunctionResponse {
@@ -159,7 +159,7 @@ impl FunctionResponse {
             Reports::Optional => value.is_object(),
             Reports::Required => true,
         };
-        let lowest = if is_report { lowest_failure(&value, context.contains)? } else { None };
+        let lowest = if is_report { lowest_failure(&value, context.number_of)? } else { None };
         let state = match value.get("state") {
             _ if !context.wants_state => Bytes::new(),
             Some(state @ Value::Object(_)) => {
@@ -261,7 +261,7 @@ impl FunctionResponse {
 /// The first of the records reported as failed. Errors: the report is malformed, so the whole batch has failed.
 fn lowest_failure(
     value: &Value,
-    contains: &dyn Fn(SequenceNumber) -> bool,
+    number_of: &dyn Fn(&str) -> Option<SequenceNumber>,
 ) -> Result<Option<SequenceNumber>, &'static str> {
     let failures = match value {
         Value::Null => return Ok(None),
@@ -275,10 +275,7 @@ fn lowest_failure(
             return Err("the function returned no object");
         }
     };
-    let number = |failure: &Value| {
-        let number = SequenceNumber::parse(failure.get("itemIdentifier")?.as_str()?)?;
-        contains(number).then_some(number)
-    };
+    let number = |failure: &Value| number_of(failure.get("itemIdentifier")?.as_str()?);
     let numbers: Option<Vec<_>> = failures.iter().map(number).collect();
     let numbers = numbers.ok_or("batchItemFailures names something that is not in the batch")?;
     Ok(numbers.into_iter().min())
@@ -302,12 +299,12 @@ mod tests {
         let body = body.replace("#5", &number(5).to_string()).replace("#7", &number(7).to_string());
         let function_error = error.map(str::to_owned);
         let answer = FunctionResponse { status, function_error, has_error_type: false, body: body.into() };
-        let contains = |at: SequenceNumber| (3..8).contains(&at.index);
+        let number_of = |name: &str| SequenceNumber::parse(name).filter(|at| (3..8).contains(&at.index));
         answer.verdict(ResponseContext {
             protocol,
             reports: Reports::Required,
             wants_state: state,
-            contains: &contains,
+            number_of: &number_of,
         })
     }
 
@@ -316,12 +313,12 @@ mod tests {
         let verdict = |reports, body: &str| {
             let body = body.replace("#5", &number(5).to_string()).into();
             let answer = FunctionResponse { status: 200, function_error: None, has_error_type: false, body };
-            let contains = |at: SequenceNumber| at.index == 5;
+            let number_of = |name: &str| SequenceNumber::parse(name).filter(|at| at.index == 5);
             answer.verdict(ResponseContext {
                 protocol: InvokeProtocol::Webhook,
                 reports,
                 wants_state: false,
-                contains: &contains,
+                number_of: &number_of,
             })
         };
         let delivered = Verdict::Delivered { state: Bytes::new() };

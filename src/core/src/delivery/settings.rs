@@ -82,6 +82,9 @@ pub struct Settings {
     /// The certificate that calls show, with its chain and its private key, in PEM. Since format 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_certificate: Option<Secret>,
+    /// Whether the function is called as EventBridge Pipes call it. Since format 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pipe: bool,
 }
 
 /// How many calls of a trigger may run at once.
@@ -94,6 +97,8 @@ pub enum Concurrency {
     Unlimited,
     /// 1 to 1,000.
     AtMost(u32),
+    /// The same, but together with all triggers that call this function with this limit. The emulator still gets one. Since format 18.
+    OfFunction(u32),
 }
 
 /// Parameters of an event source mapping that have no effect here. Tools such as Terraform compare them with what they
@@ -140,6 +145,7 @@ impl Default for Settings {
             format: RecordFormat::Lambda,
             outage_ms: None,
             client_certificate: None,
+            is_pipe: false,
         }
     }
 }
@@ -181,6 +187,15 @@ impl Settings {
             Concurrency::ByTarget => emulator_of(target).map(|_| 1),
             Concurrency::Unlimited => None,
             Concurrency::AtMost(calls) => Some(calls),
+            Concurrency::OfFunction(calls) => Some(emulator_of(target).map_or(calls, |_| 1)),
+        }
+    }
+
+    /// Gives the trigger the limit of its function for itself, while some nodes cannot share one. A node that applies a template at its
+    /// start must not fail in the middle of an upgrade.
+    pub fn unshare_limit(&mut self, target: &str) {
+        if let (Concurrency::OfFunction(_), Some(calls)) = (self.concurrency, self.calls_max(target)) {
+            self.concurrency = Concurrency::AtMost(calls);
         }
     }
 
@@ -206,7 +221,7 @@ impl Settings {
         within("BatchSize", self.batch_size.into(), (1, BATCH_RECORDS_MAX.into()))?;
         within("MaximumBatchingWindow (milliseconds)", self.batching_window_ms, (0, BATCHING_WINDOW_MS_MAX))?;
         within("ParallelizationFactor", self.parallel.into(), (1, PARALLEL_MAX.into()))?;
-        if let Concurrency::AtMost(calls) = self.concurrency {
+        if let Concurrency::AtMost(calls) | Concurrency::OfFunction(calls) = self.concurrency {
             within("MaximumConcurrency", calls.into(), (1, CONCURRENCY_MAX.into()))?;
         }
         if let Some(retries) = self.retries_max {
@@ -222,6 +237,9 @@ impl Settings {
             let why =
                 format!("the client certificate and its key must have at most {CERTIFICATE_BYTES_MAX} bytes");
             return Err(SettingsError::Invalid(why));
+        }
+        if self.tumbling_ms > 0 && self.is_pipe {
+            return Err(SettingsError::Invalid("a pipe has no tumbling windows".to_owned()));
         }
         if self.tumbling_ms > 0 && self.parallel > 1 {
             let why = "a tumbling window has one state for a shard: it needs a ParallelizationFactor of 1";

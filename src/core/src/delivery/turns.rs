@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Settings, settings::emulator_of};
+use super::{Concurrency, Settings, settings::emulator_of};
 use crate::model::id::TriggerId;
 
 /// How often a running call renews its turn, milliseconds.
@@ -27,7 +27,7 @@ const PLACE_MS: u64 = 3000;
 /// A trigger's limit of calls at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CallLimit {
-    /// Whose turns it counts: a trigger's, or those of all triggers that call one runtime emulator one at a time.
+    /// Whose turns it counts: a trigger's, a function's, or those of all triggers that call one runtime emulator one at a time.
     queue: String,
     /// Most calls at once.
     pub calls_max: u32,
@@ -40,7 +40,14 @@ impl CallLimit {
     pub fn of(id: TriggerId, target: &str, settings: &Settings) -> Option<Self> {
         let calls_max = settings.calls_max(target)?;
         let emulator = emulator_of(target).filter(|_| calls_max == 1);
-        let queue = emulator.map_or_else(|| id.to_string(), str::to_owned);
+        let queue = match emulator {
+            Some(emulator) => emulator.to_owned(),
+            // The query has only the alias.
+            None if matches!(settings.concurrency, Concurrency::OfFunction(_)) => {
+                format!("{calls_max} {}", target.split_once('?').map_or(target, |(function, _)| function))
+            }
+            None => id.to_string(),
+        };
         Some(Self { queue, calls_max, grace_ms: settings.timeout_ms.min(GRACE_MS_MAX) })
     }
 
@@ -148,7 +155,6 @@ impl Queue {
 mod tests {
     use super::CallPhase::{Ended, Running, Waiting};
     use super::*;
-    use crate::delivery::Concurrency;
 
     const EMULATOR: &str = "http://a:9000/2015-03-31/functions/function/invocations";
 
@@ -177,6 +183,14 @@ mod tests {
         assert_eq!(limit(1, EMULATOR, Concurrency::Unlimited), None);
         assert_eq!(limit(1, &EMULATOR.replace("/function/", "/mailer/"), Concurrency::ByTarget), None);
         assert_ne!(limit(2, "http://a/hook", Concurrency::AtMost(1)), Some(at_most(1)));
+    }
+
+    #[test]
+    fn the_limit_of_a_function_is_shared_and_does_not_raise_that_of_the_emulator() {
+        let five = |trigger, target| limit(trigger, target, Concurrency::OfFunction(5));
+        assert_eq!(five(1, "http://a/verify"), five(2, "http://a/verify?Qualifier=live"));
+        assert_ne!(five(1, "http://a/verify"), five(2, "http://a/mailer"));
+        assert_eq!(five(1, EMULATOR), limit(2, EMULATOR, Concurrency::ByTarget));
     }
 
     #[test]

@@ -22,6 +22,8 @@ use super::unpack::Decoder;
 pub const NEWEST: u8 = 18;
 /// The first format in which triggers and consumers hold their unread records, and their losses stay until they are dismissed.
 pub const BACKLOGS: u8 = 18;
+/// The first format in which a trigger can stand for a pipe, or share its function's limit of calls.
+pub const FUNCTIONS: u8 = 18;
 /// The first format in which a default read sees every acknowledged write, and a table can opt into local reads.
 pub const FRESH_READS: u8 = 18;
 /// The first format in which a saved position names the history of its log.

@@ -51,7 +51,7 @@ pub(super) async fn run(feeds: Feeds) {
     let node = &feeds.node;
     let mut catalog = node.watch_catalog();
     let mut running: BTreeMap<(TriggerId, ShardKey), Weak<()>> = BTreeMap::new();
-    loop {
+    while node.drain().is_open() {
         let now = catalog.borrow_and_update().clone();
         running.retain(|_, alive| alive.strong_count() > 0);
         for (id, shard) in wanted(&now) {
@@ -160,8 +160,9 @@ impl Feeds {
 
     /// Creates a trigger. Its start is fixed before this returns: the records of all later writes are delivered.
     pub(crate) async fn create_trigger(&self, request: TriggerDefinition) -> Result<Trigger, Error> {
-        let TriggerDefinition { table, only, target, function, settings, enabled, start, tags } = request;
+        let TriggerDefinition { table, only, target, function, mut settings, enabled, start, tags } = request;
         check_target(&target)?;
+        self.fit_to_format(&mut settings, &target);
         let (streams, table_now, view_type) =
             self.node.look_up(|catalog| find_streams(catalog, &table, only.as_ref())).await?;
         self.check_settings(&settings, Some(view_type))?;
@@ -191,14 +192,18 @@ impl Feeds {
         &self,
         id: TriggerId,
         target: Option<(String, Option<String>)>,
-        settings: Option<SettingsChange>,
+        mut settings: Option<SettingsChange>,
         enabled: Option<bool>,
     ) -> Result<Trigger, Error> {
         let trigger = self.trigger(id).await?;
         if let Some((target, _)) = &target {
             check_target(target)?;
         }
-        if let Some(settings) = &settings {
+        if let Some(settings) = &mut settings {
+            self.fit_to_format(
+                &mut settings.to,
+                target.as_ref().map_or(&trigger.target, |(target, _)| target),
+            );
             let catalog = self.node.catalog();
             let table = catalog.tables.get(&trigger.table).ok_or_else(Error::no_table)?;
             let view_type = table.latest_stream().map(|stream| stream.view_type);
@@ -266,10 +271,19 @@ impl Feeds {
         }
     }
 
+    fn fit_to_format(&self, settings: &mut Settings, target: &str) {
+        if self.node.catalog().format < format::FUNCTIONS {
+            settings.unshare_limit(target);
+        }
+    }
+
     fn check_settings(&self, settings: &Settings, view_type: Option<StreamViewType>) -> Result<(), Error> {
         let filter = settings.check()?;
         if settings.drops {
             self.node.require_format(format::BACKLOGS, "triggers that drop their failed records")?;
+        }
+        if settings.is_pipe {
+            self.node.require_format(format::FUNCTIONS, "pipes")?;
         }
         function::client_identity(settings)?;
         view_type.map_or(Ok(()), |view_type| check_filter(&filter, view_type))

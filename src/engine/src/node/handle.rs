@@ -124,6 +124,7 @@ pub(super) struct Shared {
     pub conditions: Mutex<BTreeMap<NodeId, NodeReport>>,
     /// The state that `/ready` reports.
     pub readiness: Readiness,
+    pub drain: super::drain::Drain,
 }
 
 /// The version, disk use and replicas of a node, as the status shows them.

@@ -44,6 +44,7 @@ use super::{
     admission::AdmissionControl,
     archive::{ArchiveAccess, ArchiveSettings},
     catalog_machine::CatalogMachine,
+    drain::Drain,
     erasure::{self, EraseWithin, purger::Purger},
     generation,
     handle::Shared,
@@ -199,6 +200,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node may take to transfer its leaderships. After 5 s the others would start transferring them
 /// back, and Docker kills a container after 10 s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
+/// After this time, a node that stops says that it waits for calls.
+const DRAIN_NOTICE: Duration = Duration::from_secs(1);
 /// How many groups are transferred, or stopped, at the same time.
 const CONCURRENT_GROUPS: usize = 64;
 /// Delay before a refused catalog command is retried: a group that has failed refuses at once, every time.
@@ -295,6 +298,7 @@ async fn run(settings: Settings, mut environment: Environment) -> Result<Started
         scrubs: Scrubs::new(settings.scrub, settings.move_rate),
         conditions: Default::default(),
         readiness: Default::default(),
+        drain: Drain::default(),
     };
     let node = Node { shared: Arc::new(shared) };
     reconcile::connect(&node, &local_catalog.expected);
@@ -650,6 +654,10 @@ impl Node {
         &self.shared.readiness
     }
 
+    pub(crate) fn drain(&self) -> &Drain {
+        &self.shared.drain
+    }
+
     /// Waits until the node is ready, or stops.
     pub async fn ready(&self) {
         let (mut catalog, mut settled) =
@@ -658,13 +666,20 @@ impl Node {
         let _ = catalog.wait_for(|catalog| catalog.nodes.contains_key(&self.id())).await;
     }
 
-    /// Stops gracefully: warns load balancers, transfers leaderships, stops replicas, flushes stores.
+    /// Stops gracefully: finishes the calls of functions, warns load balancers, transfers leaderships, stops replicas, flushes stores.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_gracefully())
     }
 
     async fn stop_gracefully(self) {
-        self.readiness().withdraw().await;
+        // Until then it serves as usual: the functions may use it.
+        if timeout(DRAIN_NOTICE, self.drain().finish()).await.is_err() {
+            tracing::info!("waiting for the calls of functions to end");
+            self.drain().finish().await;
+        }
+        // Triggers go on elsewhere while load balancers take notice. A leadership may come back in that time.
+        let _ =
+            tokio::join!(self.readiness().withdraw(), timeout(TRANSFER_TIMEOUT, self.transfer_leaderships()));
         if timeout(TRANSFER_TIMEOUT, self.transfer_leaderships()).await.is_err() {
             tracing::warn!("some partitions were not handed over: they are without a leader for a moment");
         }

@@ -1,23 +1,20 @@
 //! Calls a trigger's function, and sends records that were given up to their destination.
 
-use std::{sync::Arc, time::Duration};
+use std::{cell::LazyCell, sync::Arc, time::Duration};
 
-use base16ct::HexDisplay;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
 use hyper::{
     StatusCode,
     header::{HeaderName, HeaderValue},
 };
-use sha2::Sha256;
 use tokio::{sync::oneshot, time::Instant};
 use watertable_core::{
     catalog::{Table, Trigger},
     delivery::{
         Batch, CallFailure, CallLimit, Destination, DiscardReport, FailureCause, FunctionResponse,
         InvokeProtocol, OUTAGE_MS_DEFAULT, Reports, ResponseContext, Settings, Verdict, hide_secrets_of,
-        origin_of,
+        origin_of, signature,
     },
     model::id::TriggerId,
     stream::{ShardId, StreamArn},
@@ -32,8 +29,9 @@ use crate::{
     telemetry::FunctionCall,
 };
 
-/// The header with a call's signature: `t=<ms since 1970>,v1=<HMAC-SHA-256 of "t.body" in hex>`.
-const SIGNATURE: HeaderName = HeaderName::from_static("x-watertable-signature");
+const SIGNATURE: HeaderName = HeaderName::from_static(signature::HEADER);
+/// By it, a host of functions knows the calls of another cluster that has used its address.
+const CLUSTER: HeaderName = HeaderName::from_static("x-watertable-cluster");
 const TRIGGER: HeaderName = HeaderName::from_static("x-watertable-trigger");
 /// The header that names the batch: the same whenever the same records are delivered together. A function that writes to
 /// tables uses it as the token of its transaction, which then takes effect once.
@@ -83,8 +81,8 @@ impl Caller {
         let identity = client_identity(&trigger.settings)?;
         let reports = match (trigger.settings.report_failures, trigger.is_mapping()) {
             (true, _) => Reports::Required,
-            (false, true) => Reports::Ignored,
-            (false, false) => Reports::Optional,
+            (false, true) if !trigger.settings.is_pipe => Reports::Ignored,
+            (false, _) => Reports::Optional,
         };
         Ok(Self {
             reports,
@@ -127,9 +125,11 @@ impl Caller {
         let Some(turn) = turn else { return self.attempt(node, &batch).await };
         let (sender, verdict) = oneshot::channel();
         let owned = node.clone();
+        let hold = node.drain().hold();
         node.spawn("call", async move {
             let started = Instant::now();
             let _ = sender.send(self.attempt(&owned, &batch).await); // the caller may be gone
+            drop(hold);
             if started.elapsed() >= Duration::from_millis(self.settings.timeout_ms) {
                 tokio::time::sleep(turn.grace).await;
             }
@@ -170,7 +170,8 @@ impl Caller {
     }
 
     async fn post(&self, node: &Node, batch: &Batch, timeout: Duration) -> Posted {
-        let body = batch.event(self.shard, &self.stream_arn);
+        let is_pipe = self.settings.is_pipe;
+        let body = if is_pipe { batch.pipe_event() } else { batch.event(self.shard, &self.stream_arn) };
         let mut headers = self.headers(node, &body);
         headers.extend(self.batch_headers(batch));
         let own =
@@ -202,11 +203,12 @@ impl Caller {
                     has_error_type,
                     body: response.body,
                 };
+                let names = LazyCell::new(|| batch.record_names(is_pipe));
                 let expected = ResponseContext {
                     protocol: self.protocol,
                     reports: self.reports,
                     wants_state: batch.window.as_ref().is_some_and(|window| !window.is_final),
-                    contains: &|number| batch.records.iter().any(|parcel| parcel.number == number),
+                    number_of: &|name| names.number_of(name),
                 };
                 let verdict = response.verdict(expected);
                 reply = match verdict {
@@ -265,9 +267,10 @@ impl Caller {
         let mut headers = vec![(TRIGGER, text(self.id.to_string()))];
         if self.protocol == InvokeProtocol::Lambda {
             headers.push((INVOCATION_TYPE, HeaderValue::from_static("RequestResponse")));
+            headers.push((CLUSTER, text(node.cluster_id().to_owned())));
         }
         if let Some(secret) = &self.settings.secret {
-            headers.push((SIGNATURE, text(signature(&secret.0, node.now_ms(), body))));
+            headers.push((SIGNATURE, text(signature::sign(&secret.0, node.now_ms(), body))));
         }
         headers
     }
@@ -339,11 +342,4 @@ pub(super) fn client_identity(settings: &Settings) -> Result<Option<ClientIdenti
 
 fn failure(error: &HttpError) -> CallFailure {
     CallFailure::new(format!("the function {error}"))
-}
-
-fn signature(secret: &str, now_ms: u64, body: &[u8]) -> String {
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
-    mac.update(format!("{now_ms}.").as_bytes());
-    mac.update(body);
-    format!("t={now_ms},v1={:x}", HexDisplay(&mac.finalize().into_bytes()))
 }

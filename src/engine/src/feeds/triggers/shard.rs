@@ -8,7 +8,7 @@
 //! the function may have seen is either before the stored progress, or in the batch that the next delivery begins with.
 //!
 //! A delivery ends when
-//! - the trigger is changed, disabled or rewound: running calls of its function are awaited;
+//! - the trigger is changed, disabled or rewound, or the node stops: running calls of its function are awaited;
 //! - the trigger is deleted, or the partition is no longer led here: running calls are dropped, or end by themselves
 //!   if they have a turn (`turn`);
 //! - the shard is closed and everything is delivered.
@@ -65,6 +65,8 @@ const WAITING_BYTES_MAX: usize = 8 * 1024 * 1024;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait before unreadable data is read again: the disk may have misread it.
 const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a node that stops tries to store the last progress. The other nodes may have stopped already.
+const LAST_STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How the problem begins if records cannot be given up.
 const DESTINATION_FAILED: &str = "the on-failure destination does not take the failed records";
 
@@ -241,9 +243,10 @@ impl Delivery {
     async fn run(mut self) {
         let mut catalog = self.feeds.node.watch_catalog();
         let mut pressure = self.memory.watch_pressure();
+        let mut hold = self.feeds.node.drain().hold();
         let mut validity = Validity::Valid;
         loop {
-            match self.validity(&catalog.borrow_and_update()) {
+            match self.validity(&catalog.borrow_and_update(), hold.must_end()) {
                 Validity::Revoked => return,
                 Validity::Changed => {
                     validity = Validity::Changed;
@@ -261,7 +264,8 @@ impl Delivery {
             self.queue_stored();
             let checkpoint_due = self.checkpoint();
             if self.current.is_done || (validity == Validity::Changed && self.running_calls == 0) {
-                return self.finish().await;
+                let limit = if hold.must_end() { LAST_STORE_TIMEOUT } else { Duration::MAX };
+                return tokio::time::timeout(limit, self.finish()).await.unwrap_or_default();
             }
             let wake = wake_ms.map(|at_ms| Instant::now() + self.until(at_ms));
             tokio::select! {
@@ -270,6 +274,7 @@ impl Delivery {
                 changed = catalog.changed() => if changed.is_err() {
                     return;
                 },
+                () = hold.changed() => {}
                 Some((pending, turn)) = self.queued.next() => self.call(pending, turn),
                 read = finished(&mut self.reading) => {
                     self.reading = None;
@@ -360,12 +365,13 @@ impl Delivery {
         Duration::from_millis(at_ms.saturating_sub(self.feeds.node.certain_ms()).max(1))
     }
 
-    fn validity(&self, catalog: &Catalog) -> Validity {
+    fn validity(&self, catalog: &Catalog, is_stopping: bool) -> Validity {
         let Some(trigger) = catalog.triggers.get(&self.caller.id) else { return Validity::Revoked };
         match trigger.shards.get(&self.shard) {
             // Also if it was rewound: running calls of its function are awaited.
             _ if trigger.revision != self.revision || !trigger.enabled => Validity::Changed,
             Some(progress) if progress.epoch > self.current.epoch => Validity::Revoked,
+            _ if is_stopping => Validity::Changed,
             _ => Validity::Valid,
         }
     }
