@@ -78,6 +78,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("config", "rpc runtime tls objects sdk"),
     ("terminal", "model stream delivery client import"),
     ("template", ""),
+    ("functions", "delivery platform"),
     ("follow", "model catalog::FOLLOWER_TAG sdk"),
     ("sink", "model stream delivery rpc client http_client"),
     ("bench", "model rpc client terminal platform"),
@@ -85,7 +86,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("daemon", "rpc terminal"),
     (
         "cli",
-        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template follow sink threads proof access::Policy access::User",
+        "model partiql partition stream delivery rpc runtime node recovery feeds server client config terminal bench bulk daemon tls catalog storage raft http_client archive objects sdk template functions follow sink threads proof access::Policy access::User",
     ),
 ];
 

@@ -65,3 +65,8 @@ pub fn open_alarm() -> Option<std::os::fd::OwnedFd> {
 pub fn set_alarm(_: &std::os::fd::OwnedFd, _: std::time::Duration) -> std::io::Result<()> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
+
+/// Not known here.
+pub fn anonymous_bytes_of(_: u32) -> Option<u64> {
+    None
+}

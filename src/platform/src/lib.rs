@@ -20,8 +20,8 @@ use apple as system;
 #[cfg(target_os = "linux")]
 use linux as system;
 pub use system::{
-    blocks_read_by_thread, drop_cached_pages, open_alarm, open_direct, process_usage, set_alarm,
-    synchronised_seconds,
+    anonymous_bytes_of, blocks_read_by_thread, drop_cached_pages, open_alarm, open_direct, process_usage,
+    set_alarm, synchronised_seconds,
 };
 
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
@@ -43,6 +43,13 @@ pub struct ProcessUsage {
 pub fn keep_files_private() {
     // SAFETY: it takes a number, and cannot fail.
     unsafe { libc::umask(0o077) };
+}
+
+/// Kills all processes of a group, by the id of its leader. The caller must be that process's parent, and must not have reaped it.
+pub fn kill_group(leader: u32) {
+    assert!(leader > 1, "lower ids stand for other processes");
+    // SAFETY: it takes numbers. It fails only if no process is left to kill.
+    unsafe { libc::killpg(leader.cast_signed(), libc::SIGKILL) };
 }
 
 /// Raises the number of files that this process may have open as far as the system allows, and returns it.

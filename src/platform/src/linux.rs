@@ -77,8 +77,17 @@ pub fn process_usage() -> ProcessUsage {
 }
 
 fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let kib: u64 = status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
+    status_bytes("self", "VmRSS:")
+}
+
+/// The memory that a process uses, apart from the files that it has mapped.
+pub fn anonymous_bytes_of(process: u32) -> Option<u64> {
+    status_bytes(&process.to_string(), "RssAnon:")
+}
+
+fn status_bytes(process: &str, field: &str) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let kib: u64 = status.split_once(field)?.1.split_whitespace().next()?.parse().ok()?;
     Some(kib * 1024)
 }
 
