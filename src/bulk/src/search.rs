@@ -4,11 +4,18 @@ use std::{io::Write, time::Duration};
 
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, sleep};
-use watertable_client::{Client, RecordSelection, Search};
+use watertable_client::{Client, Record, RecordSelection, Search, SearchPage};
 use watertable_core::{model::codec, stream::StreamArn};
 use watertable_wire::rpc::item::Item;
 
-use super::{Error, Global, json::Form, output::lines, tail, ticker::Ticker, time};
+use super::{
+    Error, Global,
+    json::Form,
+    output::{Output, lines},
+    tail,
+    ticker::Ticker,
+    time,
+};
 
 /// A search shows its progress once it has found nothing for this long.
 const QUIET: Duration = Duration::from_secs(1);
@@ -132,52 +139,82 @@ pub async fn unrecorded_writers(
     ))
 }
 
-/// Prints up to `limit` records, oldest first.
-pub(super) async fn run(
-    global: &Global,
-    client: &Client,
-    mut search: Search,
-    mut limit: u64,
-    form: Form,
-) -> Result<(), Error> {
-    let RecordSelection { from_ms, to_ms, .. } = search.selection.clone().unwrap_or_default();
-    if let Some(wait_ms @ 1..) = to_ms.map(|to_ms| to_ms.saturating_sub(time::now_ms())) {
-        eprintln!("waiting {} for the end of the range", time::short_duration(wait_ms));
-        sleep(Duration::from_millis(wait_ms + 1)).await;
+/// The pages of a search, oldest first. It tells the user of its progress, and of changes that the stream lacks.
+pub struct Pages<'a> {
+    client: &'a Client,
+    output: Output,
+    /// `None`: it is finished.
+    search: Option<Search>,
+    to_ms: u64,
+    /// The user knows that changes before this time may be missing.
+    known_ms: Option<u64>,
+}
+
+impl<'a> Pages<'a> {
+    /// Waits until the end of the range has passed.
+    pub async fn start(client: &'a Client, search: Search, output: Output) -> Self {
+        let RecordSelection { from_ms, to_ms, .. } = search.selection.clone().unwrap_or_default();
+        if let Some(wait_ms @ 1..) = to_ms.map(|to_ms| to_ms.saturating_sub(time::now_ms())) {
+            eprintln!("waiting {} for the end of the range", time::short_duration(wait_ms));
+            sleep(Duration::from_millis(wait_ms + 1)).await;
+        }
+        // Without a start, only a trim during the search is worth a warning.
+        let known_ms = (from_ms > 0).then_some(from_ms);
+        Self { client, output, search: Some(search), to_ms: to_ms.unwrap_or(u64::MAX), known_ms }
     }
-    let (mut ticker, mut found_at) = (None, Instant::now());
-    // Without a start, only a trim during the search is worth a warning.
-    let mut known_ms = (from_ms > 0).then_some(from_ms);
-    while limit > 0 {
-        search.limit = if limit < 10_000 { limit as u32 } else { 0 };
-        let page = client.search_records(&search).await?;
-        if page.complete_from_ms > *known_ms.get_or_insert(page.complete_from_ms) {
-            let since = time::format_rfc3339(*known_ms.insert(page.complete_from_ms));
+
+    /// Up to `limit` records, each with the id of its shard. `None`: there are no more.
+    pub async fn next(&mut self, limit: u64) -> Result<Option<Vec<(String, Record)>>, Error> {
+        let began = Instant::now();
+        let mut ticker = None;
+        while let Some(search) = self.search.take() {
+            let search = Search { limit: if limit < 10_000 { limit as u32 } else { 0 }, ..search };
+            let page = self.client.search_records(&search).await?;
+            self.warn_of_gaps(&page, search.page_token.is_none());
+            self.search = page.next.map(|token| Search { page_token: Some(token), ..search });
+            if !page.records.is_empty() {
+                return Ok(Some(page.records));
+            }
+            if began.elapsed() > QUIET {
+                let line = format!("searching: {:.0} %", 100.0 * page.progress);
+                ticker.get_or_insert_with(|| Ticker::new(self.output)).show(&line);
+            }
+        }
+        Ok(None)
+    }
+
+    fn warn_of_gaps(&mut self, page: &SearchPage, is_first: bool) {
+        if page.complete_from_ms > *self.known_ms.get_or_insert(page.complete_from_ms) {
+            let since = time::format_rfc3339(*self.known_ms.insert(page.complete_from_ms));
             eprintln!(
                 "warning: changes before {since} may be missing: they are trimmed, or the stream was off"
             );
         }
-        if !page.records.is_empty() {
-            (ticker, found_at) = (None, Instant::now());
-        } else if found_at.elapsed() > QUIET {
-            let line = format!("searching: {:.0} %", 100.0 * page.progress);
-            ticker.get_or_insert_with(|| Ticker::new(global.output)).show(&line);
+        if let Some(ended_ms) = page.complete_to_ms.filter(|ms| is_first && *ms < self.to_ms) {
+            let ended = time::format_rfc3339(ended_ms);
+            eprintln!("warning: changes after {ended} are missing: the stream has ended");
         }
-        if let Some(ended_ms) =
-            page.complete_to_ms.filter(|ms| search.page_token.is_none() && *ms < to_ms.unwrap_or(u64::MAX))
-        {
-            eprintln!(
-                "warning: changes after {} are missing: the stream has ended",
-                time::format_rfc3339(ended_ms)
-            );
-        }
+    }
+}
+
+/// Prints up to `limit` records, oldest first.
+pub(super) async fn run(
+    global: &Global,
+    client: &Client,
+    search: Search,
+    mut limit: u64,
+    form: Form,
+) -> Result<(), Error> {
+    let mut pages = Pages::start(client, search, global.output).await;
+    while limit > 0
+        && let Some(records) = pages.next(limit).await?
+    {
         let mut out = lines();
-        for (shard, record) in &page.records {
+        for (shard, record) in &records {
             writeln!(out, "{}", tail::line(global.output, form, shard, record))?;
         }
         out.flush()?;
-        limit = if page.next.is_some() { limit.saturating_sub(page.records.len() as u64) } else { 0 };
-        search.page_token = page.next;
+        limit = limit.saturating_sub(records.len() as u64);
     }
     Ok(())
 }

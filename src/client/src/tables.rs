@@ -257,6 +257,11 @@ impl Client {
         self.status_in(&node, self.ask_status(&node, Request::new(Bytes::new())).await)
     }
 
+    /// The id of the cluster that this client uses, once a node has responded.
+    pub fn cluster_id(&self) -> Option<String> {
+        Some(self.shared.pool.cluster()?.to_str().ok()?.to_owned())
+    }
+
     /// The id of the cluster that the node at "host:port" belongs to. Makes only one attempt. Errors: `Rejected` if
     /// its certificate is not trusted.
     pub async fn cluster_id_of(&self, address: &str) -> Result<String, Error> {

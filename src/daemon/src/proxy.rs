@@ -21,7 +21,7 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
-use futures::future::LocalBoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use http_body_util::BodyExt;
 use hyper::{
     Request, StatusCode, Uri,
@@ -107,14 +107,26 @@ pub fn run(global: Global, arguments: Arguments) -> LocalBoxFuture<'static, Resu
 
 async fn serve(global: &Global, Arguments { listen }: Arguments) -> Result<(), Error> {
     global.client()?; // checks the addresses
-    let addresses: Vec<&str> = global.endpoint.iter().map(|url| address_in(url)).collect();
-    if addresses.contains(&listen.as_str()) {
+    if global.endpoint.iter().any(|url| address_in(url) == listen) {
         return Err(Error::Invalid(format!(
             "the proxy would call itself at {listen}: name the nodes with --endpoint, or set --listen"
         )));
     }
+    let (address, serving) = bind(global, &listen).await?;
+    logging::log_to_stderr("info", "text")?;
+    tracing::info!(%address, "listening");
+    tokio::select! {
+        () = serving => {}
+        () = signalled() => {}
+    }
+    Ok(())
+}
+
+/// Listens for the clients of the nodes in `global`. Returns the address, and what serves it for ever.
+pub async fn bind(global: &Global, listen: &str) -> Result<(SocketAddr, BoxFuture<'static, ()>), Error> {
+    let addresses: Vec<String> = global.endpoint.iter().map(|url| address_in(url).to_owned()).collect();
     let failed = |error| Error::Node(format!("cannot listen at {listen}: {error}"));
-    let listener = TcpListener::bind(&listen).await.map_err(failed)?;
+    let listener = TcpListener::bind(listen).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     let connector: Arc<dyn Connector> = match global.options()?.authorities {
         None => Arc::new(TcpConnector),
@@ -127,21 +139,21 @@ async fn serve(global: &Global, Arguments { listen }: Arguments) -> Result<(), E
             ));
         }
     };
-    logging::log_to_stderr("info", "text")?;
-    tracing::info!(%address, "listening");
     let nodes = watch::Sender::new(Nodes {
         ready: vec![None; addresses.len()],
         choice: Choice::new(addresses.len()),
     });
     let affinity = Mutex::new(Affinity::new());
     let proxy = Arc::new(Proxy { nodes, affinity, connector, node_timeout: global.timeout });
-    let watched = addresses.iter().enumerate().map(|(at, address)| proxy.watch(at, address));
-    tokio::select! {
-        _ = futures::future::join_all(watched) => {}
-        () = proxy.accept(listener) => {}
-        () = signalled() => {}
-    }
-    Ok(())
+    let serving = async move {
+        let mut watchers = JoinSet::new();
+        for (at, address) in addresses.into_iter().enumerate() {
+            let proxy = proxy.clone();
+            watchers.spawn(async move { proxy.watch(at, &address).await });
+        }
+        proxy.accept(listener).await;
+    };
+    Ok((address, Box::pin(serving)))
 }
 
 impl Proxy {

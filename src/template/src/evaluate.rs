@@ -18,8 +18,8 @@ pub(crate) const TABLES: [&str; 3] =
     ["AWS::DynamoDB::Table", "AWS::DynamoDB::GlobalTable", "AWS::Serverless::SimpleTable"];
 pub(crate) const FUNCTIONS: [&str; 2] = ["AWS::Serverless::Function", "AWS::Lambda::Function"];
 const QUALIFIERS: [&str; 2] = ["AWS::Lambda::Alias", "AWS::Lambda::Version"];
-/// A function has one address, so all its aliases and versions are this one.
-const VERSION: &str = "1";
+/// A function has one address, so each version that a template publishes is this one.
+pub(crate) const LATEST: &str = "$LATEST";
 const REGION: &str = "us-east-1";
 const ACCOUNT: &str = "000000000000";
 /// References deeper than this are taken for a circle.
@@ -46,9 +46,9 @@ fn arguments<'a, const N: usize>(name: &str, node: &'a Node) -> Result<&'a [Node
 }
 
 /// The ARN of an alias or a version, from the name or the ARN of its function. CDK takes it apart.
-fn qualified_arn(function: &str) -> String {
+fn qualified_arn(function: &str, alias: Option<String>) -> String {
     let name = function.split_once(":function:").map_or(function, |(_, name)| name);
-    format!("arn:aws:lambda:{REGION}:{ACCOUNT}:function:{name}:{VERSION}")
+    format!("arn:aws:lambda:{REGION}:{ACCOUNT}:function:{name}:{}", alias.as_deref().unwrap_or(LATEST))
 }
 
 impl<'a> Scope<'a> {
@@ -353,13 +353,36 @@ impl<'a> Scope<'a> {
             ),
             _ => {
                 // SAM calls the alias and the version of a function `ID.Alias` and `ID.Version`.
-                let (id, is_qualified) = name.split_once('.').map_or((name, false), |(id, _)| (id, true));
+                let (id, part) = name.split_once('.').unwrap_or((name, ""));
                 let (name, kind) = self.named(id, at)?;
-                let is_arn = is_qualified || QUALIFIERS.contains(&kind);
-                return Ok(if is_arn { qualified_arn(&name) } else { name }.into());
+                if part.is_empty() && !QUALIFIERS.contains(&kind) {
+                    return Ok(name.into());
+                }
+                let alias = if part == "Version" { None } else { self.alias_of(id) };
+                return Ok(qualified_arn(&name, alias).into());
             }
         };
         Ok(self.given(name, at).unwrap_or(usual).into())
+    }
+
+    /// Whether the user does without a pipe, by its id, or without a property, as `ID.Property`.
+    pub(crate) fn skips(&self, name: &str) -> bool {
+        self.inputs.skipped.contains(name)
+    }
+
+    /// Whether a property stands for no value, as `AWS::NoValue` does.
+    pub(crate) fn is_absent(&self, property: &Node) -> bool {
+        self.value(property).is_ok_and(|value| value.is_null())
+    }
+
+    /// The name of an alias, or of the one that SAM publishes for a function. A version has none, nor has an alias
+    /// whose name cannot be evaluated: all run the same code.
+    fn alias_of(&self, id: &str) -> Option<String> {
+        let resource = self.find("Resources", id)?;
+        match resource.at(&["Properties", "Name"]) {
+            Some(name) => self.text(name).ok(),
+            None => crate::functions::published_alias(self, id, resource).ok()?,
+        }
     }
 
     /// The name and the type of a resource.
@@ -405,8 +428,10 @@ impl<'a> Scope<'a> {
             "Arn" if TABLES.contains(&kind) => arn("dynamodb", format!("table/{name}")),
             "StreamArn" if TABLES.contains(&kind) => arn("dynamodb", format!("table/{name}/stream/latest")),
             "Arn" if FUNCTIONS.contains(&kind) => arn("lambda", format!("function:{name}")),
-            "AliasArn" | "FunctionArn" if QUALIFIERS.contains(&kind) => qualified_arn(&name).into(),
-            "Version" if QUALIFIERS.contains(&kind) => VERSION.into(),
+            "AliasArn" | "FunctionArn" if QUALIFIERS.contains(&kind) => {
+                qualified_arn(&name, self.alias_of(id)).into()
+            }
+            "Version" if QUALIFIERS.contains(&kind) => LATEST.into(),
             _ if attribute.ends_with("Arn") && !TABLES.contains(&kind) => arn(&service, name),
             _ => self.given(path, at)?.into(),
         })

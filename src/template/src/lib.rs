@@ -1,15 +1,17 @@
 //! The tables and triggers in a template of CloudFormation or SAM, as requests of AWS's APIs.
 //!
-//! `yaml` and `json` read a `document`, `loops` unrolls it, `evaluate` has the intrinsic functions, and `tables` and `triggers` know the resources. Only
+//! `yaml` and `json` read a `document`, `loops` unrolls it, `evaluate` has the intrinsic functions, and `tables`, `functions`, `triggers` and `pipes` know the resources. Only
 //! what these need is evaluated, so the rest of a template may use anything.
 
 #![cfg_attr(not(test), warn(unreachable_pub))]
 
 mod document;
 mod evaluate;
+mod functions;
 mod json;
 mod loops;
 mod members;
+mod pipes;
 mod policies;
 mod tables;
 mod triggers;
@@ -21,10 +23,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use self::{document::Node, evaluate::Scope};
-pub use self::{policies::denials, tables::Table, triggers::Trigger};
+pub use self::{
+    functions::{Code, Function, Location},
+    policies::denials,
+    tables::Table,
+    triggers::Trigger,
+};
 
 /// What is wrong with a template.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// Where, from 1.
     pub line: usize,
@@ -39,17 +46,8 @@ pub struct Inputs {
     pub parameters: BTreeMap<String, String>,
     /// Begins the names of tables that have none.
     pub stack: Option<String>,
-}
-
-/// A function of a template.
-#[derive(Debug)]
-pub struct Function {
-    /// Its id in the template.
-    pub id: String,
-    /// Its name.
-    pub name: String,
-    /// Those of its variables that can be evaluated.
-    pub environment: BTreeMap<String, String>,
+    /// The pipes, by their ids, and the properties, as `ID.Property`, that the user does without.
+    pub skipped: BTreeSet<String>,
 }
 
 /// What a template asks for.
@@ -68,6 +66,7 @@ pub struct Wanted {
 }
 
 const MAPPING: &str = "AWS::Lambda::EventSourceMapping";
+const PIPE: &str = "AWS::Pipes::Pipe";
 
 fn type_of(resource: &Node) -> Option<&str> {
     resource.get("Type").and_then(Node::text)
@@ -77,6 +76,7 @@ fn type_of(resource: &Node) -> Option<&str> {
 fn is_of_interest(resource: &Node) -> bool {
     match type_of(resource) {
         Some(MAPPING) => triggers::may_read_table(resource),
+        Some(PIPE) => pipes::reads_table(resource),
         Some(kind) => evaluate::TABLES.contains(&kind) || triggers::events_of(resource).next().is_some(),
         None => false,
     }
@@ -97,6 +97,7 @@ pub fn read(text: &str, inputs: &Inputs) -> Result<Wanted, Fault> {
     for (id, resource) in resources.members() {
         read_resource(&scope, id, resource, &mut wanted)?;
     }
+    triggers::add_limits(&scope, resources, &mut wanted);
     triggers::add_failure_tables(&mut wanted);
     let mut names = BTreeSet::new();
     if let Some(table) = wanted.tables.iter().find(|table| !names.insert(&table.name)) {
@@ -138,26 +139,18 @@ fn read_resource(scope: &Scope<'_>, id: &str, resource: &Node, wanted: &mut Want
     if evaluate::TABLES.contains(&kind) && exists()? {
         tables::read(scope, id, kind, resource, wanted)?;
     } else if evaluate::FUNCTIONS.contains(&kind) && exists()? {
-        wanted.functions.push(function(scope, id, resource));
+        wanted.functions.push(functions::read(scope, id, resource));
         triggers::of_function(scope, id, resource, wanted)?;
     } else if kind == MAPPING && exists()? {
         triggers::of_mapping(scope, id, resource, wanted)?;
+    } else if kind == PIPE && pipes::reads_table(resource) && exists()? {
+        pipes::read(scope, id, resource, wanted)?;
     }
     if count(wanted) == before {
         wanted.left_alone.push((id.to_owned(), kind.to_owned()));
     }
     // What goes on after a fault must not hide that the budget is spent.
     scope.spend(resource, 0)
-}
-
-fn function(scope: &Scope<'_>, id: &str, resource: &Node) -> Function {
-    let globals = scope.root.at(&["Globals", "Function", "Environment", "Variables"]);
-    let variables = globals.into_iter().chain(resource.at(&["Properties", "Environment", "Variables"]));
-    let values = variables
-        .flat_map(Node::members)
-        .filter_map(|(name, value)| Some((name.clone(), scope.text(value).ok()?)));
-    let name = scope.name_of(id, resource).unwrap_or_else(|_| id.to_owned());
-    Function { id: id.to_owned(), name, environment: values.collect() }
 }
 
 /// Gives the texts of a template the types that the APIs want, which the names of their members tell.

@@ -163,7 +163,7 @@ fn a_mapping_in_json_reaches_its_function_through_an_alias() {
 
 fn read_with(text: &str, parameters: &[(&str, &str)]) -> Result<Wanted, Fault> {
     let parameters = parameters.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    read(text, &Inputs { parameters, stack: None })
+    read(text, &Inputs { parameters, ..Inputs::default() })
 }
 
 fn names(wanted: &Wanted) -> Vec<&str> {
@@ -412,4 +412,36 @@ fn no_deny_of_a_resource_policy_is_left_out() {
     assert!(policy["Statement"][0]["Resource"].as_str().unwrap().ends_with(":table/Notes"));
     assert!(read("StreamSpecification: {StreamViewType: KEYS_ONLY, POLICY}").is_err());
     assert!(read("ResourcePolicy: !ImportValue policy").is_err());
+}
+
+const CALLED: &str = "
+Parameters: { Stage: { Type: String } }
+Conditions: { Always: !Equals [a, a] }
+Resources:
+  Verify:
+    Type: AWS::Serverless::Function
+    Properties:
+      Runtime: python3.14
+      Events: { Changes: { Type: DynamoDB, Properties: { Stream: 'arn:aws:dynamodb:r:1:table/users/stream/1' } } }
+";
+
+#[test]
+fn conditions_count_anywhere_around_the_variables_of_a_function() {
+    let forms = [
+        "!If [Always, { Variables: { X: x } }, !Ref AWS::NoValue]",
+        "{ Variables: !If [Always, { X: x }, !Ref AWS::NoValue] }",
+        "{ Variables: { X: x, Y: !If [Always, !Ref AWS::NoValue, y] } }",
+    ];
+    for form in forms {
+        let wanted = read_with(&format!("{CALLED}      Environment: {form}"), &[]).expect(form);
+        assert_eq!(wanted.functions[0].environment, [("X".to_owned(), "x".to_owned())].into(), "{form}");
+    }
+}
+
+#[test]
+fn a_limit_that_cannot_be_evaluated_stops_only_the_running_of_its_function() {
+    let text = format!("{CALLED}      Timeout: !Ref Stage\n      AutoPublishAlias: !Ref Stage");
+    let wanted = read_with(&text, &[]).expect("the trigger can be made");
+    assert!(warns(&wanted, "Timeout is left out") && warns(&wanted, "AutoPublishAlias is left out"));
+    wanted.functions[0].code.as_ref().expect_err("its timeout is not known");
 }

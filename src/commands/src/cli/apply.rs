@@ -14,7 +14,8 @@ use std::{
 
 use serde_json::json;
 
-use watertable_template::{self as template, Fault, Inputs, Wanted};
+use watertable_functions::{Admission, path_of};
+use watertable_template::{self as template, Fault, Function, Inputs, Wanted};
 
 use self::{
     cluster::Cluster,
@@ -74,6 +75,9 @@ pub(super) struct Values {
     /// STACK-ID, and otherwise by their id.
     #[arg(long, value_name = "NAME")]
     stack: Option<String>,
+    /// Do without a pipe, or without a property, that is not supported. May be given several times.
+    #[arg(long, value_name = "ID[.PROPERTY]")]
+    skip: Vec<String>,
     /// Make this template the owner of the tables and triggers that it lists, even if something else created them.
     ///
     /// The command then deletes every global index of these tables that the template does not list. It also deletes unlisted
@@ -117,10 +121,21 @@ pub(super) enum Event<'a> {
 }
 
 impl Values {
+    pub(super) fn stack(&self) -> Option<&str> {
+        self.stack.as_deref()
+    }
+
+    /// The same with further addresses of functions.
+    pub(super) fn with_functions(mut self, addresses: BTreeMap<String, String>) -> Self {
+        self.function.extend(addresses);
+        self
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.function.is_empty()
             && self.parameter.is_empty()
             && self.stack.is_none()
+            && self.skip.is_empty()
             && !self.adopt
             && self.triggers == Triggers::All
     }
@@ -134,7 +149,9 @@ fn parse_pair(text: &str) -> Result<(String, String), String> {
 
 /// A template without faults of its own.
 pub(super) struct Template {
-    path: PathBuf,
+    pub(super) path: PathBuf,
+    /// Those with which it was read.
+    pub(super) values: Values,
     options: Options,
     wanted: Wanted,
 }
@@ -151,14 +168,19 @@ impl Template {
         if read.map_err(Error::of_file(path))? as u64 > TEMPLATE_BYTES_MAX {
             return Err(Error::Invalid(format!("{} is too large for a template", path.display())));
         }
-        let inputs = Inputs { parameters: values.parameter.into_iter().collect(), stack: values.stack };
+        let inputs = Inputs {
+            parameters: values.parameter.iter().cloned().collect(),
+            stack: values.stack.clone(),
+            skipped: values.skip.iter().cloned().collect(),
+        };
         let wanted = template::read(&text, &inputs).map_err(|fault| Error::Invalid(located(path, &fault)))?;
         let file = path.canonicalize().ok().filter(|path| path.is_file());
         let owner = Owner::new(inputs.stack.as_deref(), file.as_deref());
         let stack = inputs.stack.unwrap_or_else(|| "local".to_owned());
         let options = Options { owner, stack, adopts: values.adopt, triggers: values.triggers };
-        let mut template = Self { path: path.to_owned(), options, wanted };
-        template.find_functions(values.function.into_iter().collect(), function_endpoint)?;
+        let addresses = values.function.iter().cloned().collect();
+        let mut template = Self { path: path.to_owned(), values, options, wanted };
+        template.find_functions(addresses, function_endpoint)?;
         rehearsal::run(&template.wanted, template.options.clone())
             .await
             .map_err(|stop| template.error(stop))?;
@@ -172,9 +194,7 @@ impl Template {
         endpoint: Option<&str>,
     ) -> Result<(), Error> {
         let Wanted { triggers, functions, .. } = &mut self.wanted;
-        let invoke = |url: &str, name: &str| {
-            format!("{}/2015-03-31/functions/{name}/invocations", url.trim_end_matches('/'))
-        };
+        let invoke = |url: &str, name: &str| url.trim_end_matches('/').to_owned() + &path_of(name);
         let mut addresses = BTreeMap::new();
         for (key, url) in given {
             let name = functions.iter().find(|it| it.id == key || it.name == key).map(|it| &it.name);
@@ -192,14 +212,45 @@ impl Template {
                 .get(&trigger.function)
                 .cloned()
                 .or_else(|| Some(invoke(endpoint?, &trigger.function)));
-            trigger.function = address.unwrap_or_else(|| trigger.function.clone());
+            trigger.function = match (address, &trigger.qualifier) {
+                (Some(address), Some(qualifier)) if address.ends_with("/invocations") => {
+                    format!("{address}?Qualifier={qualifier}")
+                }
+                (Some(address), _) => address,
+                (None, Some(qualifier)) => format!("{}:{qualifier}", trigger.function),
+                (None, None) => trigger.function.clone(),
+            };
         }
         Ok(())
     }
 
+    /// Has the triggers that call a host sign their calls as it demands. Returns their functions.
+    pub(super) fn host_at(&mut self, url: &str, admission: &Admission) -> Result<Vec<Function>, Error> {
+        let mut hosted = BTreeMap::new();
+        for trigger in
+            self.wanted.triggers.iter_mut().filter(|trigger| trigger.function.starts_with(&format!("{url}/")))
+        {
+            let is_called = |function: &&Function| trigger.function.contains(&path_of(&function.name));
+            let Some(function) = self.wanted.functions.iter().find(is_called) else {
+                let message =
+                    format!("{}: its function is not in the template: give --function NAME=URL", trigger.id);
+                return Err(Error::Invalid(located(&self.path, &Fault { line: trigger.line, message })));
+            };
+            if let Some(secret) = admission.secret_of(&function.name) {
+                trigger.settings["WatertableSecret"] = secret.into();
+            }
+            hosted.insert(&function.name, function.clone());
+        }
+        Ok(hosted.into_values().collect())
+    }
+
+    pub(super) fn invalid(&self, fault: &Fault) -> Error {
+        Error::Invalid(located(&self.path, fault))
+    }
+
     fn error(&self, stop: Stop) -> Error {
         match stop {
-            Stop::Template(fault) => Error::Invalid(located(&self.path, &fault)),
+            Stop::Template(fault) => self.invalid(&fault),
             Stop::Call(fault) => sdk::error_of(fault),
             Stop::Other(error) => error,
         }
@@ -216,9 +267,15 @@ impl Template {
 
     /// The names of the functions of its triggers, by these names and by their ids.
     pub(super) fn functions(&self) -> BTreeMap<&str, &str> {
-        let names = self.wanted.triggers.iter().map(|it| (&*it.function, &*it.function));
-        let is_called = |name: &str| self.wanted.triggers.iter().any(|it| it.function == name);
-        names
+        let called = || {
+            self.wanted.triggers.iter().map(|trigger| {
+                let qualified = |qualifier| trigger.function.strip_suffix(&format!(":{qualifier}"));
+                trigger.qualifier.as_ref().and_then(qualified).unwrap_or(&trigger.function)
+            })
+        };
+        let is_called = |name: &str| called().any(|called| called == name);
+        called()
+            .map(|name| (name, name))
             .chain(
                 self.wanted.functions.iter().filter(|it| is_called(&it.name)).map(|it| (&*it.id, &*it.name)),
             )

@@ -1,287 +1,152 @@
-//! `trigger dev`: calls a local program with the changes of a table, like a function.
-//!
-//! The program reads one event per line from its standard input, as Lambda's event JSON. It answers each with one line:
-//! what a function would return (an empty line, `null`, `{"batchItemFailures": [...]}`). Its other lines are shown.
-//! If the program ends, the event has failed, and the program is started again.
+//! `dev`: a node, the tables of a template and its functions in one process, which follows the project's files.
 
-use std::collections::BTreeMap;
-use std::process::Stdio;
-use std::time::Duration;
-
-use bytes::Bytes;
-use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Split};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tokio::time::timeout;
-use watertable_client::{Client, Delivery, Record, Start, StreamViewType};
-use watertable_core::{
-    delivery::{FunctionResponse, InvokeProtocol, Reports, ResponseContext, Verdict, event_of},
-    model::{self, Item, codec::encode_item},
-    stream as streams,
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
 };
 
-use super::{Error, flags::TableFlag, stream, tail::parse_start, view};
+use watertable_daemon::{logging::log_to_stderr, signals::Signals};
 
-const RETRY: Duration = Duration::from_millis(500);
-/// A line that may be an answer, or something printed for people, is taken for the answer after this silence.
-const SILENCE_AFTER_JSON: Duration = Duration::from_secs(1);
-const SILENCE_AFTER_TEXT: Duration = Duration::from_secs(10);
-const HINT_DELAY: Duration = Duration::from_secs(3);
-const END_TIMEOUT: Duration = Duration::from_secs(2);
+use super::{
+    Error, Global,
+    apply::{Mode, Values},
+    global::PATIENCE,
+    node::serve,
+    run::{Address, Children, Gateway, Hosting, Project, Sink},
+};
+use crate::config::Config;
 
-/// The arguments.
+const TEMPLATES: [&str; 3] = ["template.yaml", "template.yml", "template.json"];
+/// How often the files are looked at.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// The files that are code. A handler that writes a log beside its code must not be reloaded for that.
+const CODE_EXTENSIONS: [&str; 8] = ["py", "json", "js", "mjs", "cjs", "ts", "mts", "cts"];
+/// Folders with libraries. Hidden ones are left out, too.
+const UNWATCHED: [&str; 5] = ["__pycache__", "node_modules", "site-packages", "target", "venv"];
+
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  watertable dev                     template.yaml in this folder, with tables in memory
+  watertable dev app.yaml --data db  another template, with tables that outlast the command
+
+Saving a handler's code reloads the functions. Saving the template applies it again.")]
 pub(super) struct Arguments {
-    /// The name of the table, or the ARN of a stream.
-    table: String,
+    /// A template of SAM or CloudFormation [default: template.yaml].
+    template: Option<PathBuf>,
+    /// The node's port on 127.0.0.1.
+    #[arg(long, default_value_t = 8000)]
+    port: u16,
+    /// Keep the tables in this directory [default: in memory].
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
     #[command(flatten)]
-    _table_flag: TableFlag,
-    /// Where to start: latest, trim-horizon, a time like 2026-01-31T12:00:00Z, or an age like 5m.
-    #[arg(long, value_parser = parse_start, default_value = "latest")]
-    from: Start,
-    /// Maximum number of records per event, 1 to 10000.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    batch_size: u32,
-    /// How often to retry a failed event before skipping it.
-    #[arg(long, default_value_t = 2)]
-    retries: u32,
-    /// Exit when all existing records have been delivered.
-    #[arg(long)]
-    until_idle: bool,
-    /// The program to run, and its arguments.
-    #[arg(last = true, required = true)]
-    program: Vec<String>,
+    children: Children,
+    #[command(flatten, next_help_heading = "Template")]
+    values: Values,
 }
 
-/// The running program.
-struct Program {
-    child: Child,
-    input: ChildStdin,
-    output: Split<BufReader<ChildStdout>>,
-    habit: Habit,
-}
+pub(super) async fn run(global: &Global, arguments: Arguments) -> Result<(), Error> {
+    let mut signals = Signals::listen();
+    let template = arguments.template.clone().map_or_else(find_template, Ok)?;
+    log_to_stderr("warn,audit=off", "text")?;
+    let mut config = Config { listen: format!("127.0.0.1:{}", arguments.port), ..Config::default() };
+    config.memory = arguments.data.is_none();
+    config.data = arguments.data.clone().unwrap_or(config.data);
+    let node = serve::start(&config).await?;
+    node.ready().await;
+    node.readiness().offer();
+    let endpoint = format!("http://{}", node.address());
+    eprintln!("The node listens at {endpoint}, and its console is at {endpoint}/console/");
+    let global = Global { endpoint: vec![endpoint.clone()], ca: None, timeout: PATIENCE, ..global.clone() };
 
-/// How a program has answered so far.
-#[derive(Default)]
-struct Habit {
-    /// Whether with a line that can only be an answer. Then no other is taken for one.
-    is_clear: bool,
-    /// The last other line that was taken for one.
-    usual: Option<String>,
-}
-
-impl Habit {
-    /// How long no further line must come for this one to be the answer; `None`: it is not the answer.
-    fn silence_after(&mut self, line: &str) -> Option<Duration> {
-        let value = serde_json::from_str::<Value>(line);
-        if value.as_ref().is_ok_and(|it| it.is_null() || it.get("batchItemFailures").is_some()) {
-            self.is_clear = true;
-            return Some(Duration::ZERO);
+    let identity = format!("{endpoint} {}", Project::identity(&template, &arguments.values));
+    let served = async {
+        let gateway = arguments.children.gateway(&global).await?;
+        let mut hosting =
+            Hosting::start(&global, Address::default(), &identity, Sink::Output(global.output)).await?;
+        tokio::select! {
+            Err(error) = follow(&global, &template, &arguments, &gateway, &mut hosting) => return Err(error),
+            reason = node.failed() => return Err(Error::Node(reason)),
+            () = signals.next() => {}
         }
-        match value {
-            _ if line.trim() == "{}" || self.usual.as_deref() == Some(line) => Some(Duration::ZERO),
-            _ if self.is_clear => None,
-            Err(_) if !line.trim().is_empty() => Some(SILENCE_AFTER_TEXT),
-            _ => Some(SILENCE_AFTER_JSON),
-        }
-    }
-}
-
-/// Reads lines until one is the answer, and shows the others. `Err`: the output has ended, after this line, if any.
-async fn answer(
-    output: &mut Split<BufReader<ChildStdout>>,
-    habit: &mut Habit,
-) -> Result<String, Option<String>> {
-    let mut candidate = None;
-    let mut silence = None;
-    loop {
-        let Ok(read) = timeout(silence.unwrap_or(Duration::MAX), output.next_segment()).await else {
-            habit.usual.clone_from(&candidate);
-            return candidate.ok_or(None);
-        };
-        let Ok(Some(bytes)) = read else { return Err(candidate) };
-        let line = String::from_utf8_lossy(&bytes).trim_end_matches('\r').to_owned();
-        silence = habit.silence_after(&line);
-        if silence == Some(Duration::ZERO) {
-            return Ok(line);
-        }
-        eprintln!("{line}");
-        candidate = silence.and(Some(line));
-    }
-}
-
-impl Program {
-    fn start(line: &[String]) -> Result<Self, Error> {
-        let (name, arguments) =
-            line.split_first().ok_or_else(|| Error::Invalid("no program is given".to_owned()))?;
-        let mut command = Command::new(name);
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().map_err(|source| Error::File { path: name.into(), source })?;
-        let (input, output) = (child.stdin.take(), child.stdout.take());
-        let (input, output) = input.zip(output).expect("both are pipes");
-        Ok(Self { child, input, output: BufReader::new(output).split(b'\n'), habit: Habit::default() })
-    }
-
-    /// Sends an event and returns the answer. Errors: the program has ended.
-    async fn call(&mut self, event: &[u8]) -> Result<String, String> {
-        let Self { child, input, output, habit } = self;
-        let hint = async {
-            tokio::time::sleep(HINT_DELAY).await;
-            eprintln!(
-                "the program has not answered yet. It must print a line for each event, such as null, and flush its output"
-            );
-            std::future::pending().await
-        };
-        // At once: a program may answer while it reads, and neither pipe holds a large event. Its output shows if it has ended.
-        let (_, answered) = tokio::select! {
-            both = async { tokio::join!(input.write_all(event), answer(output, habit)) } => both,
-            never = hint => never,
-        };
-        let last = match answered {
-            Ok(answer) => return Ok(answer),
-            Err(last) => last,
-        };
-        match (timeout(END_TIMEOUT, child.wait()).await, last) {
-            (Ok(Ok(status)), Some(last)) if status.success() => Ok(last),
-            (Ok(Ok(status)), _) => Err(format!("the program ended: {status}")),
-            _ => Err("the program has closed its output".to_owned()),
-        }
-    }
-
-    /// Closes its input, and gives it a moment to finish.
-    async fn end(self) {
-        let Self { mut child, input, output: _open, .. } = self;
-        drop(input);
-        let _ = timeout(END_TIMEOUT, child.wait()).await; // otherwise it is killed
-    }
-}
-
-pub(super) async fn run(client: &Client, arguments: Arguments) -> Result<(), Error> {
-    let arn = stream::arn(client, &arguments.table).await?;
-    let view = client.describe_stream(&arn).await?.view_type;
-    let mut subscription = client.subscribe(&arn, arguments.from.clone(), BTreeMap::new()).await?;
-    let mut program = Some(Program::start(&arguments.program)?);
-    eprintln!("the changes of {} go to {}", arguments.table, arguments.program.join(" "));
-    let mut passed_over = 0;
-    loop {
-        match subscription.next_delivery().await? {
-            Some(Delivery::Records(_, records)) => {
-                for batch in records.chunks(arguments.batch_size as usize) {
-                    passed_over += deliver(&mut program, &arguments, batch, view, &arn).await?;
-                }
-            }
-            Some(Delivery::Idle(_) | Delivery::ShardEnd(_)) => {}
-            None => break,
-        }
-        if arguments.until_idle && subscription.caught_up() {
-            break;
-        }
-    }
-    if let Some(program) = program {
-        program.end().await;
-    }
-    if passed_over == 0 {
+        hosting.stop(&mut signals).await;
         Ok(())
-    } else {
-        Err(Error::Negative(format!("{passed_over} records were not delivered")))
+    };
+    let served = served.await;
+    node.shutdown().await;
+    served
+}
+
+fn find_template() -> Result<PathBuf, Error> {
+    match TEMPLATES.into_iter().filter(|name| Path::new(name).is_file()).collect::<Vec<_>>()[..] {
+        [name] => Ok(name.into()),
+        [] => Err(Error::Invalid("this folder has no template.yaml: name a template".to_owned())),
+        ref names => Err(Error::Invalid(format!("this folder has {}: name one", names.join(" and ")))),
     }
 }
 
-/// Delivers a batch; repeats it after a failure, up to `retries` times. Returns how many records are passed over.
-async fn deliver(
-    program: &mut Option<Program>,
+/// Deploys the project, and again whenever a file is saved. Errors: the first time fails.
+async fn follow(
+    global: &Global,
+    template: &Path,
     arguments: &Arguments,
-    mut batch: &[Record],
-    view: StreamViewType,
-    arn: &str,
-) -> Result<usize, Error> {
-    for attempt in 0..=arguments.retries {
-        let event =
-            event(batch, view, arn).ok_or_else(|| Error::Node("a record cannot be read".to_owned()))?;
-        let running = match program {
-            Some(running) => running,
-            None => program.insert(Program::start(&arguments.program)?),
-        };
-        let error = match running.call(&event).await {
-            Ok(answer) => match verdict(&answer, batch) {
-                Verdict::Delivered { .. } => return Ok(0),
-                Verdict::FailedFrom { number, .. } => {
-                    let number = number.to_string();
-                    let done =
-                        batch.iter().take_while(|record| record.sequence_number.as_str() != number).count();
-                    batch = &batch[done..];
-                    format!("the program reports a failure at {number}")
-                }
-                Verdict::Failed(failure) | Verdict::Busy(failure) => failure.error,
-            },
-            Err(error) => {
-                *program = None;
-                error
+    gateway: &Gateway,
+    hosting: &mut Hosting,
+) -> Result<(), Error> {
+    let deploy = async |hosting: &mut Hosting| {
+        let values = arguments.values.clone();
+        let project = Project::read(template, values, hosting, &arguments.children, gateway).await?;
+        // Before the children load the code: a file that is saved meanwhile must not be missed.
+        let stamps = code_stamps(&project);
+        project.deploy(global, Mode::Unattended, hosting).await.map(|()| (project, stamps))
+    };
+    let mut applied = stamp_of(template);
+    let (mut project, mut loaded) = deploy(hosting).await?;
+    loop {
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        if stamp_of(template) != applied {
+            applied = stamp_of(template);
+            match deploy(hosting).await {
+                Ok(deployed) => (project, loaded) = deployed,
+                Err(error) => eprintln!("error: {error}"),
             }
-        };
-        eprintln!(
-            "attempt {} of {} with {} records: {error}",
-            attempt + 1,
-            arguments.retries + 1,
-            batch.len()
-        );
-        tokio::time::sleep(RETRY).await;
+        }
+        let saved = code_stamps(&project);
+        if saved != loaded {
+            loaded = saved;
+            eprintln!("Reloading the functions.");
+            project.reload(hosting).await;
+        }
     }
-    eprintln!("{} records are passed over", batch.len());
-    Ok(batch.len())
 }
 
-/// Interprets an answer by the rules for functions.
-fn verdict(answer: &str, batch: &[Record]) -> Verdict {
-    let body = Bytes::copy_from_slice(answer.as_bytes());
-    let answer = FunctionResponse { status: 200, function_error: None, has_error_type: false, body };
-    let number_of = |name: &str| {
-        let is_known = batch.iter().any(|record| record.sequence_number.as_str() == name);
-        streams::SequenceNumber::parse(name).filter(|_| is_known)
-    };
-    answer.verdict(ResponseContext {
-        protocol: InvokeProtocol::Lambda,
-        reports: Reports::Required,
-        wants_state: false,
-        number_of: &number_of,
-    })
+/// What changes when a file is saved. `None`: there is no such file.
+type Stamp = Option<(SystemTime, u64)>;
+
+fn stamp_of(file: &Path) -> Stamp {
+    let metadata = file.metadata().ok()?;
+    Some((metadata.modified().ok()?, metadata.len()))
 }
 
-/// A record as the node has it.
-fn as_stored(record: &Record) -> Option<streams::Record> {
-    let encoded = |item: &Item| {
-        let mut bytes = Vec::new();
-        encode_item(item, &mut bytes);
-        Bytes::from(bytes)
-    };
-    let names = [streams::EventName::Insert, streams::EventName::Modify, streams::EventName::Remove];
-    Some(streams::Record {
-        sequence_number: streams::SequenceNumber::parse(record.sequence_number.as_str())?,
-        event_id: u128::from_str_radix(&record.event_id, 16).ok()?,
-        event_name: names.into_iter().find(|it| record.event_name.as_str_name().ends_with(it.name()))?,
-        created_ms: record.created_ms,
-        committed_ms: record.committed_ms,
-        keys: encoded(&record.keys),
-        new_image: record.new_image.as_ref().map(encoded),
-        old_image: record.old_image.as_ref().map(encoded),
-        size_bytes: record.size_bytes.try_into().ok()?,
-        is_expiry: record.is_expiry,
-        transaction: None, // no event has it
-        writer: record.writer.as_ref().map(|writer| {
-            let traceparent = writer.traceparent.as_deref().and_then(model::TraceParent::parse);
-            model::Writer { name: writer.name.clone(), traceparent }.into()
-        }),
-        is_copy: false,
-    })
-}
-
-/// The line for a batch, written as triggers write their events.
-fn event(batch: &[Record], view: StreamViewType, arn: &str) -> Option<Vec<u8>> {
-    use model::StreamViewType::{KeysOnly, NewAndOldImages, NewImage, OldImage};
-    let view = [KeysOnly, NewImage, OldImage, NewAndOldImages]
-        .into_iter()
-        .find(|it| it.name() == view::view_name(view))?;
-    let records: Vec<Bytes> =
-        batch.iter().map(|it| event_of(&as_stored(it)?, view, arn).ok()).collect::<Option<_>>()?;
-    Some([b"{\"Records\":[", &records.join(&b',')[..], b"]}\n"].concat())
+fn code_stamps(project: &Project) -> BTreeMap<PathBuf, Stamp> {
+    let mut folders = Vec::from_iter(project.folders.iter().cloned());
+    let mut stamps = BTreeMap::new();
+    while let Some(folder) = folders.pop() {
+        for entry in folder.read_dir().into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_code =
+                name.rsplit_once('.').is_some_and(|(_, extension)| CODE_EXTENSIONS.contains(&extension));
+            // The data directory and the temporary folder may be in the project.
+            let is_own = ["node.json", "watertable_loader.py", "watertable-loader.mjs"].contains(&&*name);
+            if name.starts_with('.') || UNWATCHED.contains(&&*name) || is_own {
+                continue;
+            } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                folders.push(entry.path());
+            } else if is_code || name == "bootstrap" {
+                stamps.insert(entry.path(), stamp_of(&entry.path()));
+            }
+        }
+    }
+    stamps
 }

@@ -5,9 +5,9 @@ use std::fmt::Write;
 use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Commands that run nodes", &["serve", "demo", "proxy"]),
+    ("Commands that run nodes", &["serve", "dev", "demo", "proxy"]),
     ("Commands for tables and items", &["table", "apply", "item", "sql", "load", "export"]),
-    ("Commands for changes", &["stream", "trigger", "consumer", "sink", "verify"]),
+    ("Commands for changes", &["run", "stream", "trigger", "consumer", "sink", "verify"]),
     ("Commands for copies and mistakes", &["backup", "restore", "undo", "follow"]),
     ("Commands for operators", &["cluster", "key", "recover", "bench"]),
     ("Commands for the shell", &["completions"]),

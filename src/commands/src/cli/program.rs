@@ -11,11 +11,11 @@ use tokio::runtime::Builder;
 use watertable_bench as bench;
 
 use super::{
-    Error, Global, access_key, apply, backup, cluster, consumer, demo, error,
+    Error, Global, access_key, apply, backup, cluster, consumer, demo, dev, error,
     escape::escape,
     export, follow, headings, hints, item, load,
     node::{proxy, recover, serve},
-    restore, sink, spelling, sql, stream, table, trigger, undo, verify,
+    restore, run, sink, spelling, sql, stream, table, trigger, undo, verify,
 };
 
 /// An open, self-hosted DynamoDB: tables with every change published in a stream.
@@ -38,6 +38,10 @@ enum Command {
     Serve(Box<serve::Arguments>),
     /// Run a demonstration: three nodes, a table with a trigger, and the loss of a node.
     Demo(demo::Arguments),
+    /// Develop a project: a node, its template's tables and its functions, which reload when you save.
+    Dev(Box<dev::Arguments>),
+    /// Run a handler with each change of a table, or all functions of a template.
+    Run(Box<run::Arguments>),
     /// Offer one address for all nodes in --endpoint, so that AWS's SDKs survive the loss of a node.
     Proxy(proxy::Arguments),
     /// Create, list, describe, change, split and delete tables and their indexes.
@@ -107,7 +111,7 @@ impl Arguments {
         let threads = match &self.command {
             // Even with one thread: only this kind of runtime goes on while a task waits for the disk.
             Command::Serve(arguments) => arguments.threads(),
-            Command::Demo(_) => return Builder::new_multi_thread(),
+            Command::Demo(_) | Command::Dev(_) => return Builder::new_multi_thread(),
             Command::Bench(command) if command.threads() > 1 => command.threads(),
             _ => return Builder::new_current_thread(),
         };
@@ -161,6 +165,8 @@ fn run(arguments: Arguments) -> LocalBoxFuture<'static, Result<(), Error>> {
         Command::Serve(arguments) => Box::pin(serve::run(*arguments, global)),
         Command::Apply(arguments) => Box::pin(async move { apply::run(&global, arguments).await }),
         Command::Follow(arguments) => Box::pin(async move { follow::run(&global, arguments).await }),
+        Command::Dev(arguments) => Box::pin(async move { dev::run(&global, *arguments).await }),
+        Command::Run(arguments) => Box::pin(async move { run::run(&global, *arguments).await }),
         Command::Proxy(arguments) => proxy::run(global, arguments),
         Command::Export(arguments) => export::run(global, arguments),
         Command::Backup(command) => Box::pin(async move { backup::run(&global, command).await }),

@@ -1,6 +1,7 @@
 //! `trigger`: functions that are called with the changes of a table. Developing a function locally is in `dev`.
 
 mod copy;
+mod dev;
 mod failures;
 
 use std::time::Duration;
@@ -21,7 +22,6 @@ use watertable_terminal::{
 use super::{
     Error, Global,
     delivery::Settings,
-    dev,
     output::{Output, print_json, print_line, print_pairs, print_table},
     tail::parse_start,
     time,
@@ -183,9 +183,9 @@ pub(super) struct Chosen {
 }
 
 /// A place in a table's streams, with its time if it is one.
-type Position = (StartingPosition, Option<u64>);
+pub(super) type Position = (StartingPosition, Option<u64>);
 
-fn parse_position(text: &str) -> Result<Position, String> {
+pub(super) fn parse_position(text: &str) -> Result<Position, String> {
     if text.eq_ignore_ascii_case("snapshot") {
         return Ok((StartingPosition::Snapshot, None));
     }
@@ -231,7 +231,11 @@ fn choose(triggers: &[Trigger], text: &str) -> Result<String, Error> {
 }
 
 /// Errors: a filter tests the writer, and the table records none. A function that writes back would get its own writes.
-async fn require_writers(client: &Client, table: &str, settings: TriggerSettings) -> Result<(), Error> {
+pub(super) async fn require_writers(
+    client: &Client,
+    table: &str,
+    settings: TriggerSettings,
+) -> Result<(), Error> {
     let filter = settings.filters.and_then(|filters| Filter::parse(&filters.patterns).ok());
     let tests_writer = filter.is_some_and(|filter| filter.tests_member("writer"));
     let Some(table) = TableName::parse(table).ok().filter(|_| tests_writer) else { return Ok(()) };
@@ -366,7 +370,11 @@ fn state(trigger: &Trigger) -> &'static str {
 }
 
 /// Returns if new settings cut the function off from no record, or if the user agrees.
-async fn require_consent_to_update(client: &Client, id: &str, new: TriggerSettings) -> Result<(), Error> {
+pub(super) async fn require_consent_to_update(
+    client: &Client,
+    id: &str,
+    new: TriggerSettings,
+) -> Result<(), Error> {
     if new.filters.is_none() && new.on_failure.is_none() {
         return Ok(());
     }

@@ -142,6 +142,14 @@ impl Step<'_> {
             request["FunctionName"] = trigger.function.as_str().into();
             request
         };
+        // A limit that the template has set goes when the template no longer has it. One that somebody else has set stays.
+        let update = |trigger: &Trigger, mapping: &Mapping| {
+            let mut request = request(trigger);
+            for (name, usual) in mapping.own_extensions() {
+                request.as_object_mut().expect("it is a map").entry(name).or_insert(usual);
+            }
+            request
+        };
         match &self.action {
             Action::Table(table, operation, request) | Action::Destroy(table, operation, request, _) => {
                 cluster.call(operation, request.clone()).await?;
@@ -162,11 +170,11 @@ impl Step<'_> {
                 cluster.lambda("POST", MAPPINGS, Some(&request)).await?;
             }
             Action::Update(trigger, tags, mapping) => {
-                cluster.lambda("PUT", &mapping.path, Some(&request(trigger))).await?;
+                cluster.lambda("PUT", &mapping.path, Some(&update(trigger, mapping))).await?;
                 cluster.lambda("POST", &mapping.tags_path, Some(&json!({ "Tags": tags }))).await?;
             }
             Action::Replace(trigger, tags, Succession { mapping, rewinds }) => {
-                let mut request = request(trigger);
+                let mut request = update(trigger, mapping);
                 let stream: Value = cluster.active(&trigger.table, false).await?.latest_stream_arn.into();
                 if stream != mapping.stream {
                     request["WatertableNextStreamArn"] = stream;

@@ -593,9 +593,11 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
     let template = match (arguments.apply.take(), std::mem::take(&mut arguments.values)) {
         (Some(path), values) => Some(Template::read(&path, values, None).await?),
         (None, values) if values.is_empty() => None,
-        (None, _) => return Err(invalid("--function, --parameter and --stack need --apply")),
+        (None, _) => return Err(invalid("--function, --parameter, --skip and --stack need --apply")),
     };
-    let (commands, names_port) = (arguments.testing.then(testing::commands), arguments.port == Some(0));
+    let is_testing = arguments.testing;
+    let commands = is_testing.then(testing::commands);
+    let names_port = arguments.port == Some(0);
     let mut config = arguments.config()?;
     log_to_stderr(&config.log, &config.log_format)?;
     log_start(config.memory_budget());
@@ -632,7 +634,8 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
             }
             std::future::pending().await
         } => {
-            node.shutdown().await;
+            // Nobody waits for the calls of a test that has ended.
+            if is_testing { node.halt().await } else { stop(node, &mut signals).await }
             return result;
         }
     };
@@ -644,13 +647,17 @@ pub(crate) async fn run(mut arguments: Arguments, global: Global) -> Result<(), 
             Err(if is_final { Error::Invalid(reason) } else { Error::Node(reason) })
         }
         None => {
-            tracing::info!("stopping; a second signal stops at once");
-            tokio::select! {
-                () = node.shutdown() => {}
-                () = signals.next() => tracing::warn!("stopped at once: the next start replays more of the log"),
-            }
+            stop(node, &mut signals).await;
             Ok(())
         }
+    }
+}
+
+async fn stop(node: Node, signals: &mut Signals) {
+    tracing::info!("stopping; a second signal stops at once");
+    tokio::select! {
+        () = node.shutdown() => {}
+        () = signals.next() => tracing::warn!("stopped at once: the next start replays more of the log"),
     }
 }
 

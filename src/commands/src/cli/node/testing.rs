@@ -2,8 +2,9 @@
 //!
 //! It prints a line of JSON when it is ready, and one for each line that it reads. No request can reach these commands.
 
-use std::{io::BufRead, time::Duration};
+use std::{collections::BTreeMap, io::BufRead, path::PathBuf, time::Duration};
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{
     sync::mpsc,
@@ -13,9 +14,32 @@ use watertable_client::{Client, NewTrigger, StartingPosition, Trigger, TriggerCh
 use watertable_sdk::Protocol;
 use watertable_terminal::time::parse_duration;
 
-use crate::cli::{Error, Global, apply::Template, output::print_line, sdk};
+use crate::cli::{
+    Error, Global,
+    apply::{Mode, Template},
+    output::print_line,
+    run::{Address, Children, Gateway, Hosting, Project, Sink},
+    sdk,
+};
 
 const POLL: Duration = Duration::from_millis(2);
+
+/// The argument of the command `run`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RunOptions {
+    python: Option<PathBuf>,
+    node: Option<PathBuf>,
+    /// The addresses of the functions that are not run.
+    functions: BTreeMap<String, String>,
+}
+
+/// The template's handlers. Dropping it ends their processes.
+struct Handlers {
+    _hosting: Hosting,
+    _project: Project,
+    _gateway: Gateway,
+}
 
 /// The lines of the standard input. A thread reads them, which no runtime waits for at the end.
 #[expect(clippy::disallowed_methods, reason = "a simulated node has no parent")]
@@ -35,12 +59,20 @@ pub(super) async fn obey(
     let client = global.client()?;
     let functions = template.map(Template::functions).unwrap_or_default();
     print_line(&json!({ "endpoint": global.endpoint[0], "functions": functions }).to_string())?;
+    let mut handlers = None;
     while let Some(line) = commands.recv().await {
         let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["reset"] => reset(&client, global, template).await,
+            ["reset"] => {
+                drop(handlers.take());
+                reset(&client, global, template).await
+            }
+            ["run", ..] => {
+                let options = line.trim().trim_start_matches("run");
+                run_handlers(global, template, options).await.map(|running| handlers = Some(running))
+            }
             ["idle", timeout] => idle(&client, timeout).await,
             ["trigger", table, target] => add_trigger(&client, table, target).await,
-            _ => Err(Error::Invalid("say reset, idle DURATION or trigger TABLE URL".to_owned())),
+            _ => Err(Error::Invalid("say reset, run, idle DURATION or trigger TABLE URL".to_owned())),
         };
         let answer: Value = result.map_or_else(|error| json!({ "error": error.to_string() }), |()| json!({}));
         print_line(&answer.to_string())?;
@@ -66,9 +98,29 @@ async fn reset(client: &Client, global: &Global, template: Option<&Template>) ->
         client.discard_stream(&stream.arn).await?;
     }
     if let Some(template) = template {
-        template.apply(global, crate::cli::apply::Mode::Unattended, |_| {}).await?;
+        template.apply(global, Mode::Unattended, |_| {}).await?;
     }
     Ok(())
+}
+
+/// Runs the template's handlers as `watertable run` does, and points their triggers at them. `options`: JSON, or nothing.
+async fn run_handlers(
+    global: &Global,
+    template: Option<&Template>,
+    options: &str,
+) -> Result<Handlers, Error> {
+    let template = template.ok_or_else(|| Error::Invalid("the node has no template".to_owned()))?;
+    let options: RunOptions = match options {
+        "" => RunOptions::default(),
+        json => serde_json::from_str(json).map_err(|error| Error::Invalid(format!("run: {error}")))?,
+    };
+    let children = Children::with_interpreters(options.python, options.node);
+    let values = template.values.clone().with_functions(options.functions);
+    let gateway = children.gateway(global).await?;
+    let mut hosting = Hosting::start(global, Address::any(), "", Sink::Errors).await?;
+    let project = Project::read(&template.path, values, &hosting, &children, &gateway).await?;
+    project.deploy(global, Mode::Unattended, &mut hosting).await?;
+    Ok(Handlers { _hosting: hosting, _project: project, _gateway: gateway })
 }
 
 async fn add_trigger(client: &Client, table: &str, target: &str) -> Result<(), Error> {

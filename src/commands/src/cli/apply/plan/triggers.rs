@@ -7,7 +7,10 @@
 //! function gets all that was still due.
 
 use serde_json::{Value, json};
-use watertable_core::{catalog::FOLLOWER_TAG, delivery::shown_address};
+use watertable_core::{
+    catalog::{FOLLOWER_TAG, NAME_TAG},
+    delivery::shown_address,
+};
 use watertable_follow::SOURCE_TAG;
 use watertable_sdk::{self as sdk, encode, table::Description};
 use watertable_template::{Fault, Table, Trigger, Wanted};
@@ -23,6 +26,17 @@ use crate::cli::apply::{
 pub(super) const MAPPINGS: &str = "/2015-03-31/event-source-mappings";
 const RESOURCE_TAG: &str = "watertable:resource";
 const DIGEST_TAG: &str = "watertable:digest";
+/// Names the [`extensions`] that the template has set.
+const EXTENSIONS_TAG: &str = "watertable:extensions";
+
+/// Our own parameters of a mapping, with the values that it has without them.
+fn extensions() -> [(&'static str, Value); 3] {
+    [
+        ("WatertableConcurrency", 0.into()),
+        ("WatertablePipe", false.into()),
+        ("WatertableTimeoutInSeconds", 900.into()),
+    ]
+}
 
 /// A trigger that exists.
 #[derive(Clone)]
@@ -50,6 +64,11 @@ impl Mapping {
 
     pub(super) fn uuid(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The extensions that its template has set, each with its usual value.
+    pub(super) fn own_extensions(&self) -> impl Iterator<Item = (&'static str, Value)> {
+        extensions().into_iter().filter(|(name, _)| text(&self.tags[EXTENSIONS_TAG]).contains(name))
     }
 
     fn calls(&self, function: &str) -> bool {
@@ -214,6 +233,16 @@ async fn start_of(
     Ok(start)
 }
 
+/// The name for a trigger: its id, or that after its table if another has it. `None`: it has a name, or both are taken.
+fn free_name(all: &[Mapping], trigger: &Trigger) -> Option<String> {
+    let is_same = |mapping: &Mapping| mapping.id() == trigger.id && mapping.table() == trigger.table;
+    if all.iter().any(|mapping| is_same(mapping) && mapping.tags[NAME_TAG].is_string()) {
+        return None;
+    }
+    let names = [trigger.id.clone(), format!("{}-{}", trigger.table, trigger.id)];
+    names.into_iter().find(|name| all.iter().all(|mapping| mapping.tags[NAME_TAG] != **name))
+}
+
 /// Takes the trigger that stands for a wanted one out of those that were found. `tags`: those that it should have.
 fn take_match(
     found: &mut Vec<Mapping>,
@@ -247,7 +276,8 @@ pub(super) async fn add_steps<'a>(
     renewed: &[&str],
     plan: &mut Plan<'a>,
 ) -> Result<(), Stop> {
-    let mut found = mappings(cluster).await?;
+    let all = mappings(cluster).await?;
+    let mut found = all.clone();
     let mut steps = Vec::new();
     let mut new = Vec::new();
     for trigger in &wanted.triggers {
@@ -255,6 +285,14 @@ pub(super) async fn add_steps<'a>(
         let digest = xxh3_64(json!([trigger.function, trigger.settings]).to_string().as_bytes());
         let resource = format!("{}/{}", options.stack, trigger.id);
         let mut tags = json!({ RESOURCE_TAG: resource, DIGEST_TAG: format!("{digest:016x}"), TEMPLATE_TAG: options.owner.0 });
+        let set = extensions()
+            .map(|(name, _)| name)
+            .into_iter()
+            .filter(|name| trigger.settings.get(name).is_some());
+        tags[EXTENSIONS_TAG] = set.collect::<Vec<_>>().join(" ").into();
+        if let Some(name) = free_name(&all, trigger) {
+            tags[NAME_TAG] = name.into();
+        }
         let (verb, action) = match take_match(&mut found, trigger, &stream, &tags, options) {
             Some(mapping) if mapping.has_tags(&tags) => continue,
             Some(mapping) if mapping.tags[DIGEST_TAG] != tags[DIGEST_TAG] => {
@@ -327,14 +365,17 @@ impl<'a> NewTrigger<'a> {
                 action: Action::Create(trigger, tags, start),
             };
         };
+        // Another function under another id may be a new one, which the template wants to get all records.
+        let rewinds = start == "TRIM_HORIZON" && mapping.id() != id && !mapping.calls(function);
         let text = match mapping.id() {
+            former if rewinds => {
+                format!("replace trigger {former} of {table} by {id}, which gets all records again")
+            }
             former if former == id => {
                 format!("move trigger {id} of {table} to the new stream, after the rest of the old one")
             }
             former => format!("replace trigger {former} of {table} by {id}, which gets what was still due"),
         };
-        // Another function under another id may be a new one, which the template wants to get all records.
-        let rewinds = start == "TRIM_HORIZON" && mapping.id() != id && !mapping.calls(function);
         Step { text, action: Action::Replace(trigger, tags, Succession { mapping, rewinds }) }
     }
 }
