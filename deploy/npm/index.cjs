@@ -47,6 +47,25 @@ function announce() {
     if (!announced.isTaken) setEnvironment(`http://127.0.0.1:${announced.port}`);
 }
 
+/**
+ * It has the members of the context that `watertable run` gives a handler, except those for callbacks.
+ * @param {string} functionName
+ * @param {string | string[] | undefined} clientContext JSON in base64.
+ */
+function contextOf(functionName, clientContext) {
+    return {
+        awsRequestId: randomUUID(),
+        invokedFunctionArn: `arn:aws:lambda:us-east-1:000000000000:function:${functionName}`,
+        functionName,
+        functionVersion: "$LATEST",
+        memoryLimitInMB: "128",
+        logGroupName: `/aws/lambda/${functionName}`,
+        logStreamName: "test",
+        clientContext: clientContext && JSON.parse(atob(String(clientContext))),
+        getRemainingTimeInMillis: () => 30_000,
+    };
+}
+
 class Node {
     #options;
     /** @type {Map<string, Handler>} */
@@ -59,12 +78,13 @@ class Node {
     #endpoint;
     /** @type {Record<string, string>} Those of the template's functions, by their ids too. */
     #names = {};
+    #runsHandlers = false;
 
     /** Answers Lambda's Invoke API. An error is kept for the test, and its records count as delivered. */
     #functions = createServer(async (request, response) => {
         const functionName = decodeURIComponent(request.url?.split("/").at(-2) ?? "");
         const handler = this.#handlers.get(functionName);
-        const context = { functionName, awsRequestId: randomUUID(), getRemainingTimeInMillis: () => 30_000 };
+        const context = contextOf(functionName, request.headers["x-amz-client-context"]);
         try {
             const event = await json(request);
             response.end(JSON.stringify((await handler?.(event, context)) ?? null));
@@ -84,11 +104,12 @@ class Node {
         await once(this.#functions.listen(0, "127.0.0.1"), "listening");
         const { port } = /** @type {import("node:net").AddressInfo} */ (this.#functions.address());
         const url = `http://127.0.0.1:${port}`;
-        const { template, parameters = {} } = this.#options;
+        const { template, parameters = {}, skip = [] } = this.#options;
         const words = ["serve", "--testing", "--log", "error,audit=off", "--function-endpoint", url];
         if (nodePort) words.push("--listen", `127.0.0.1:${nodePort}`);
         if (template) words.push("--apply", template);
         words.push(...Object.entries(parameters).map(([name, value]) => `--parameter=${name}=${value}`));
+        words.push(...skip.map((name) => `--skip=${name}`));
         const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WATERTABLE_")));
         const child = spawn(program, words, { env, stdio: ["pipe", "pipe", "inherit"] });
         child.stdin.on("error", () => {}); // the answer says that it has ended
@@ -115,8 +136,18 @@ class Node {
     /** @param {string[]} words */
     async #ask(...words) {
         if (words.some((word) => !/^\S+$/.test(word))) throw new TypeError(`no name has spaces: ${words}`);
-        this.#running?.child.stdin?.write(`${words.join(" ")}\n`);
+        await this.#send(words.join(" "));
+    }
+
+    /** @param {string} line */
+    async #send(line) {
+        this.#running?.child.stdin?.write(`${line}\n`);
         await this.#answer();
+    }
+
+    /** @param {string} name */
+    #addressOf(name) {
+        return `${this.#running?.url}/2015-03-31/functions/${name}/invocations`;
     }
 
     get endpoint() {
@@ -142,7 +173,15 @@ class Node {
                 `no trigger of the template calls ${name}, but: ${Object.keys(this.#names).join(", ") || "none"}`,
             );
         }
+        if (this.#runsHandlers) throw new Error("call `function` before `runHandlers`");
         this.#handlers.set(this.#names[name], handler);
+    }
+
+    async runHandlers() {
+        const standIns = Object.values(this.#names).filter((name) => this.#handlers.has(name));
+        const functions = Object.fromEntries(standIns.map((name) => [name, this.#addressOf(name)]));
+        await this.#send(`run ${JSON.stringify({ node: process.execPath, functions })}`);
+        this.#runsHandlers = true;
     }
 
     /**
@@ -152,7 +191,7 @@ class Node {
     async trigger(table, handler) {
         const name = `trigger-${this.#handlers.size}`;
         this.#handlers.set(name, handler);
-        await this.#ask("trigger", table, `${this.#running?.url}/2015-03-31/functions/${name}/invocations`);
+        await this.#ask("trigger", table, this.#addressOf(name));
     }
 
     async waitIdle(timeoutMillis = 30_000) {
@@ -163,6 +202,7 @@ class Node {
 
     async reset() {
         this.#handlers.clear();
+        this.#runsHandlers = false;
         await this.#ask("reset");
         this.#errors = [];
     }
@@ -172,7 +212,11 @@ class Node {
         this.#running = undefined;
         this.#functions.close();
         this.#functions.closeAllConnections();
-        if (child?.pid && child.kill("SIGKILL")) await once(child, "exit");
+        if (!child?.pid || child.exitCode !== null || child.signalCode !== null) return;
+        // When its input is closed, it removes the files of its handlers.
+        if (this.#runsHandlers) child.stdin?.end();
+        else child.kill("SIGKILL");
+        await once(child, "exit");
     }
 }
 

@@ -6,6 +6,8 @@ export interface Options {
     /** The path of a template of CloudFormation or SAM. */
     template?: string;
     parameters?: Record<string, string>;
+    /** Its pipes and properties to do without, as for `watertable apply --skip`. */
+    skip?: string[];
 }
 
 type Hook = (step: () => Promise<void>) => unknown;
@@ -34,6 +36,8 @@ export class Node {
     };
     /** Stands in for a function of the template. Until then, its triggers do nothing. */
     function(name: string, handler: Handler): void;
+    /** Runs the template's handlers as `watertable run` does, with real retries, except those that have a stand-in. */
+    runHandlers(): Promise<void>;
     /** Has the handler called with the table's changes from now on. The table needs a stream. */
     trigger(table: string, handler: Handler): Promise<void>;
     /** Waits until all triggers have delivered all changes, also those that functions make. Batching windows end at once. Throws what one has thrown. */

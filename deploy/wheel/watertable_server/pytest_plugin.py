@@ -14,6 +14,7 @@ _RESERVATION = pytest.StashKey[socket.socket]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("watertable_template", "a template of CloudFormation or SAM, relative to this file")
     parser.addini("watertable_parameters", "its parameters, as NAME=VALUE", type="linelist")
+    parser.addini("watertable_skip", "its pipes and properties to do without", type="linelist")
     parser.addini("watertable_environment", "set AWS's variables before any import", type="bool", default=True)
 
 
@@ -51,7 +52,7 @@ def watertable_node(pytestconfig: pytest.Config) -> Iterator[Node]:
     template, folder = pytestconfig.getini("watertable_template"), pytestconfig.inipath
     parameters = dict(line.split("=", 1) for line in pytestconfig.getini("watertable_parameters"))
     path = template and (folder.parent if folder else pytestconfig.rootpath) / template
-    with Node(path, parameters, port=_take_port(pytestconfig)) as node:
+    with Node(path, parameters, port=_take_port(pytestconfig), skip=pytestconfig.getini("watertable_skip")) as node:
         yield node
 
 
