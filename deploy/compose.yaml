@@ -22,7 +22,8 @@ x-node: &node
     # The secret by which the nodes authenticate to each other.
     WATERTABLE_CLUSTER_SECRET: ${WATERTABLE_CLUSTER_SECRET:?set it as the top of this file shows}
     WATERTABLE_ACCESS_KEY: ${WATERTABLE_ACCESS_KEY:?set it as the top of this file shows}
-  stop_grace_period: 30s
+  # A node finishes the calls of functions, and one may take 15 minutes.
+  stop_grace_period: 16m
 
 # All nodes have the same list to join. So node1 founds the cluster only if all are new, and rejoins if it loses its volume.
 services:

@@ -45,6 +45,8 @@ spec:
       {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # A node finishes the calls of functions, and one may take 15 minutes.
+      terminationGracePeriodSeconds: 960
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
