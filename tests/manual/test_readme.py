@@ -1,39 +1,39 @@
-"""The README's Python example prints what the README shows. Only its endpoint is replaced."""
+"""The README's handler prints what the README shows. Its commands run at the cluster of the tests."""
 
 import os
 import re
 import subprocess
-import sys
 
-import boto3
-from harness.nodes import ROOT
-
-ENDPOINT_IN_README = "http://127.0.0.1:8000"
-TABLE = "users"
+from harness.nodes import ROOT, TIMEOUT_SECONDS, until
+from harness.served import PROGRAM
 
 
-def example_and_output():
-    """Returns the README's only block of Python, and the block of text that comes next."""
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    blocks = re.findall(r"^```(\w*)\n(.*?)^```$", readme, re.DOTALL | re.MULTILINE)
-    languages = [language for language, _ in blocks]
-    assert languages.count("python") == 1, "the README must have one block of Python"
-    position = languages.index("python")
-    assert languages[position + 1 : position + 2] == ["text"], "a block of text with its output must follow the example"
-    return blocks[position][1], blocks[position + 1][1]
+def test_the_handler_prints_what_the_readme_shows(tmp_path):
+    readme = (ROOT / "README.md").read_text(encoding="utf-8").replace("cargo run --", PROGRAM)
+    section = readme.split("## A table and its function\n")[1].split("\n## ")[0]
+    _node, handler, commands, writes, expected = re.findall(r"^```\w*\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+    create, run = commands.splitlines()
+    (tmp_path / "app.py").write_text(handler)
+    log = tmp_path / "log"
+    options = {"cwd": tmp_path, "env": os.environ | {"WATERTABLE_ENDPOINT": os.environ["WATERTABLE_ENDPOINTS"]}}
 
+    def enter(script):
+        subprocess.run(["sh", "-ec", script], check=True, timeout=TIMEOUT_SECONDS, **options)
 
-def test_the_example_prints_what_the_readme_shows():
-    example, expected = example_and_output()
-    assert example.count(ENDPOINT_IN_README) == 1
-    assert f'TableName="{TABLE}"' in example
+    def printed(text):
+        return re.findall(r"^\S+ (\S+) \S+ \| (.*)\n", text, re.MULTILINE)
 
-    endpoint = os.environ["WATERTABLE_ENDPOINTS"].split(",")[0]
-    script = example.replace(ENDPOINT_IN_README, endpoint)
-    printed = subprocess.run([sys.executable, "-c", script], check=True, stdout=subprocess.PIPE, text=True).stdout
-
-    assert printed == expected
-
-    # The example cleans up, so that a reader can run it again.
-    client = boto3.client("dynamodb", endpoint_url=endpoint)
-    client.get_waiter("table_not_exists").wait(TableName=TABLE, WaiterConfig={"Delay": 1, "MaxAttempts": 60})
+    enter(create)
+    with (
+        log.open("w") as output,
+        subprocess.Popen(["sh", "-c", f"exec {run}"], stdout=output, stderr=output, **options) as host,
+    ):
+        try:
+            until("it runs", lambda: host.poll() is not None or "Running" in log.read_text())
+            assert host.poll() is None, log.read_text()
+            enter(writes)
+            until("all changes have arrived", lambda: len(printed(log.read_text())) >= len(expected.splitlines()))
+        finally:
+            host.terminate()
+    assert printed(log.read_text()) == printed(expected)
+    enter(f"{PROGRAM} trigger delete users-app-verify --yes; {PROGRAM} table delete users --yes")

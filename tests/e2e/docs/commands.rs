@@ -20,8 +20,9 @@ use crate::support::program;
 
 const HOST: &str = "127.0.0.1:";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8000";
-/// Commands that build the program or need an installed client.
-const OTHER_TOOLS: [&str; 4] = ["cargo install ", "cargo test", "cargo run --release -p simulation ", "aws "];
+/// Commands that build the program, or need an installed client or interpreter.
+const OTHER_TOOLS: [&str; 5] =
+    ["watertable run ", "cargo install ", "cargo test", "cargo run --release -p simulation ", "aws "];
 
 /// A reader's terminals: one folder, the exported variables, and the servers that were left running.
 struct Terminal {
