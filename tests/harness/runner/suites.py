@@ -121,6 +121,10 @@ def lambda_function(_):
     return script(tools.python("clients/lambda"), "clients/lambda/function.py", emulator)
 
 
+def rust_sdk(_):
+    return [tools.rust_program("clients/rust", "watertable-clients")]
+
+
 def clients():
     javascript = ["sdk", "bank", "electrodb", "electrodb_shop", "onetable", "toolbox", "dynamoose"]
     pynamodb = ["orm", "shop", "bank"]
@@ -132,7 +136,7 @@ def clients():
         client("aws-cli/v1", aws_cli_1),
         client("aws-cli/v2", aws_cli_2),
         *(client(f"javascript/{file}", javascript_client(file)) for file in javascript),
-        client("rust", lambda _: [tools.rust_sdk_test()], ["rust-toolchain.toml"], tags=(EXTRA,)),
+        client("rust", rust_sdk, ["rust-toolchain.toml"], tags=(EXTRA,)),
     ]
 
 
@@ -234,6 +238,17 @@ def security():
     ]
 
 
+def functions():
+    def rust_handler(_):
+        return {"WATERTABLE_RUST_HANDLER": tools.rust_program("functions/rust", "watertable-handler")}
+
+    faults = with_variables(pytest("functions/test_faults.py"), rust_handler)
+    return [
+        *parts("functions", ["handlers", "projects"], programs=("node",)),
+        Unit("functions/faults", faults, ("tests/functions",), programs=("node",)),
+    ]
+
+
 def sinks():
     def part(name, *programs):
         prepare = pytest(f"sinks/test_{name}.py", "-k", "not opensearch")
@@ -325,14 +340,7 @@ def manual():
             tags=(EXTRA,),
             programs=("opensearch",),
         ),
-        part(
-            "templates",
-            "docs/templates.md",
-            requirements="clients/lambda",
-            variables=lambda _: {"WATERTABLE_EMULATOR": tools.lambda_emulator()},
-            inputs=["tests/clients/lambda/emulator.txt"],
-            tags=(WAITS,),
-        ),
+        part("functions", "docs/functions.md", programs=("node",)),
         part("undo", "docs/undo.md"),
     ]
 
@@ -406,6 +414,7 @@ UNITS = [
     *parts("power", ["disk", "writes"], programs=("cc",)),
     *parts("power", ["first_start", "restart"], tags=(WAITS,), programs=("cc",)),
     *vectors(),
+    *functions(),
     *sinks(),
     *console(),
     *manual(),

@@ -191,17 +191,18 @@ def lambda_emulator():
     return cached("emulator", [requirement], make) / "aws-lambda-rie"
 
 
-def rust_sdk_test():
-    source = TESTS / "clients" / "rust"
-    # Outside of the cached folder, so that a changed test does not compile the SDK again.
+def rust_program(folder, name):
+    """The program of a package below tests/ that is not in the workspace."""
+    source = TESTS / folder
+    # Outside of the cached folder, so that a changed test does not compile its libraries again.
     target = CACHE / "rust-target"
 
     def make(folder):
         call("cargo", "build", "--locked", "--manifest-path", source / "Cargo.toml", "--target-dir", target, cwd=ROOT)
-        shutil.copy(target / "debug" / "watertable-clients", folder)
+        shutil.copy(target / "debug" / name, folder)
 
     inputs = [source / "Cargo.toml", source / "Cargo.lock", source / "src", ROOT / "rust-toolchain.toml"]
-    return cached("rust", inputs, make) / "watertable-clients"
+    return cached(name, inputs, make) / name
 
 
 # Our gRPC clients
