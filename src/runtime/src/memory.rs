@@ -91,7 +91,8 @@ impl MemoryBudget {
         let share = if self.limit == u64::MAX { 0 } else { self.limit / 32 };
         // fjall divides its cache by the cores, and keeps no block that is too large for a part.
         let cache = share.max(128 * MIB).max(self.cores * 16 * MIB).min(self.limit / 4);
-        let responses = share.max(128 * MIB);
+        // More would only hold what slow clients have not taken.
+        let responses = share.clamp(128 * MIB, 512 * MIB);
         Pools { cache, tail: 128 * MIB, triggers: 128 * MIB, requests: 256 * MIB, responses }
     }
 }
@@ -113,7 +114,7 @@ mod tests {
     fn the_pools_follow_the_memory_and_the_cores() {
         assert_eq!(mib(budget(1024)), [85, 85, 85, 171, 85]);
         assert_eq!(mib(budget(2048)), [128, 128, 128, 256, 128]);
-        assert_eq!(mib(budget(64 * 1024)), [2048, 128, 128, 256, 2048]);
+        assert_eq!(mib(budget(64 * 1024)), [2048, 128, 128, 256, 512]);
         assert_eq!(mib(MemoryBudget { cores: 64, ..budget(8192) }), [1024, 128, 128, 256, 256]);
         assert_eq!(mib(MemoryBudget { limit: u64::MAX, ..budget(0) }), [128, 128, 128, 256, 128]);
     }
