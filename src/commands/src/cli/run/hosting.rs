@@ -243,7 +243,8 @@ mod tests {
             };
             address.check(&[endpoint.to_owned()]).is_ok()
         };
-        let (near, far) = ("http://localhost:8000", "https://db.example:8000");
+        let near = "http://localhost:8000";
+        let far = "https://db.example:8000";
         assert_eq!([check(None, None, false, near), check(None, None, true, far)], [true, false]);
         assert_eq!(
             [false, true].map(|is_signed| check(Some("192.0.2.1:1"), None, is_signed, far)),
